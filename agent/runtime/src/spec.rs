@@ -320,6 +320,9 @@ pub const TOP_ALONE: &str = "shoal.top-alone";
 /// How the option begins that says which part of a bind mount's source is meant.
 pub(crate) const PART: &str = "shoal.part=";
 
+/// An option beside [`part`]: there is no link on the way to it at all.
+pub const NO_LINKS: &str = "shoal.no-links";
+
 /// The option of a bind mount that is of a part of its source: nothing on the way there leads out of it.
 /// None for all of it.
 #[must_use]

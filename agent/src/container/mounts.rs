@@ -243,6 +243,20 @@ fn within_writable(source: &Path, all: &[Mount]) -> Option<(PathBuf, PathBuf)> {
     HOSTS_OWN.iter().all(|own| outer != Path::new(own)).then_some((outer, rest))
 }
 
+/// Whether a container is kept from a part of a folder that it can write to: by what is mounted over that part, or
+/// left out. A link that stays within the folder could lead a further mount there.
+fn has_guarded_part(folder: &Path, all: &[Mount]) -> bool {
+    let is_of_it = |one: &&Mount| {
+        one.r#type() == MountType::Bind && clean(Path::new(&one.source)).starts_with(folder)
+    };
+    all.iter().filter(is_of_it).any(|outer| {
+        let is_below = |one: &Mount| {
+            one.target != outer.target && Path::new(&one.target).starts_with(&outer.target)
+        };
+        !outer.recursive.is_empty() || all.iter().any(is_below)
+    })
+}
+
 /// Whether a link on the way to a path leads out of a folder.
 fn leads_out(folder: &Path, path: &Path) -> bool {
     let open = |way: &Path| Folder::at(folder)?.resolve(way, OFlags::PATH, ResolveFlags::BENEATH);
@@ -317,7 +331,9 @@ pub(super) fn build(
             };
             // The runtime opens it beneath the other, whatever has become of it since.
             let part = within.as_ref().and_then(|(_, rest)| spec::part(&rest.to_string_lossy()));
+            let is_guarded = within.as_ref().is_some_and(|(outer, _)| has_guarded_part(outer, all));
             let options = depth.into_iter().chain([propagation]).chain(part.as_deref());
+            let options = options.chain(is_guarded.then_some(spec::NO_LINKS));
             let source = within.as_ref().map_or(source, |(outer, _)| outer);
             spec::mount("bind", source, target, &options.collect::<Vec<_>>())
         }

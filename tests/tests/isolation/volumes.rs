@@ -181,6 +181,24 @@ fn a_source_within_a_writable_one_stays_there() {
     assert!(refused.stderr.contains("leads out of"), "{refused:?}");
 }
 
+/// The link stays within the folder, and leads to the part of it that the container may only read.
+#[test]
+fn a_source_within_a_writable_one_leads_to_no_guarded_part() {
+    let Some(lab) = Lab::open() else { return };
+    for folder in ["kept", "cache"] {
+        fs::create_dir(lab.host().join(folder)).unwrap();
+    }
+    let [outer, kept, cache] = [":/src", "/kept:/src/kept:ro", "/cache:/cache"]
+        .map(|rest| format!("{}{rest}", lab.host().display()));
+    let mounts = ["-v", &outer, "-v", &kept, "-v", &cache];
+    assert_eq!(lab.run(&mounts, &["sh", "-c", "rmdir /src/cache; ln -s kept /src/cache"]).code, 0);
+    lab.run(&mounts, &["touch", "/cache/marker"]);
+    lab.tried("a link to a part that may only be read", lab.marker("kept/marker"));
+    // Where it has all of the folder anyway, it is a link like any other.
+    assert_eq!(lab.run(&["-v", &outer, "-v", &cache], &["true"]).code, 0);
+    lab.judge();
+}
+
 /// The way to a mount leads through a shared volume, where another container changes it between two mounts.
 #[test]
 fn a_mount_within_another_is_there_whatever_becomes_of_the_way() {

@@ -51,7 +51,9 @@ pub(super) fn tree(
     mounted.map_err(io::Error::other)?;
     let tree = match &options.part {
         None => clone_mount(at, false),
-        Some(part) => open_part(at, part).and_then(|part| clone_opened(part.as_fd(), false)),
+        Some(part) => {
+            open_part(at, part, &options).and_then(|part| clone_opened(part.as_fd(), false))
+        }
     };
     umount2(at, MntFlags::MNT_DETACH)?;
     tree

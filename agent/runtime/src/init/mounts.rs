@@ -23,7 +23,7 @@ use super::nesting::Nesting;
 use super::{hooks, image, ownership, processes, propagation, shared_memory};
 use crate::plan::{IdRange, Plan, Rootfs};
 use crate::root::{NULL, Root, is_procfs};
-use crate::spec::{PART, TOP_ALONE, is_shared_memory};
+use crate::spec::{NO_LINKS, PART, TOP_ALONE, is_shared_memory};
 use crate::sys::{attach_mount, clone_mount, clone_opened, map_owners, restrict_mount};
 
 const NONE: Option<&str> = None;
@@ -161,17 +161,23 @@ fn clone_source(entry: &Mount) -> io::Result<OwnedFd> {
     let source = entry.source().as_deref().ok_or(io::ErrorKind::InvalidInput)?;
     let options = Options::of(entry);
     let is_recursive = options.flags.contains(MsFlags::MS_REC);
-    match options.part {
+    match &options.part {
         None => clone_mount(source, is_recursive),
-        Some(part) => clone_opened(open_part(source, &part)?.as_fd(), is_recursive),
+        Some(part) => clone_opened(open_part(source, part, &options)?.as_fd(), is_recursive),
     }
 }
 
 /// Others may have what it is a part of, and put a link to the host there.
-pub(super) fn open_part(source: &Path, part: &Path) -> io::Result<OwnedFd> {
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+pub(super) fn open_part(source: &Path, part: &Path, options: &Options) -> io::Result<OwnedFd> {
+    let resolve = ResolveFlags::BENEATH | options.refused_links;
     let opened = Folder::at(source)?.resolve(part, OFlags::PATH, resolve);
     opened.map_err(|error| match error.raw_os_error() {
+        Some(libc::ELOOP) if options.refused_links == ResolveFlags::NO_SYMLINKS => {
+            io::Error::other(format!(
+                "there is a link on the way to {}, where the container can write; if it is yours, name what it leads to",
+                part.display()
+            ))
+        }
         Some(libc::EXDEV | libc::ELOOP) => {
             io::Error::other(format!("{} leads out of it", part.display()))
         }
@@ -268,6 +274,8 @@ pub(super) struct Options {
     map_owners: bool,
     /// Of its source.
     pub(super) part: Option<PathBuf>,
+    /// On the way to that part.
+    refused_links: ResolveFlags,
     /// What is mounted below it is not restricted.
     top_alone: bool,
     pub(super) data: Vec<String>,
@@ -289,6 +297,7 @@ impl Options {
             propagation: None,
             map_owners: false,
             part: None,
+            refused_links: ResolveFlags::NO_MAGICLINKS,
             top_alone: false,
             data: Vec::new(),
         };
@@ -309,6 +318,10 @@ impl Options {
                 | "norelatime" | "nostrictatime" => MsFlags::empty(),
                 "idmap" => {
                     parsed.map_owners = true;
+                    continue;
+                }
+                NO_LINKS => {
+                    parsed.refused_links = ResolveFlags::NO_SYMLINKS;
                     continue;
                 }
                 TOP_ALONE => {
