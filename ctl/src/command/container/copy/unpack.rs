@@ -7,13 +7,13 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, bail};
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, fchmod, fchown, fstat, futimens,
-    makedev, mkdirat, mknodat, symlinkat, utimensat,
+    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, fchmod, fchown, fcntl_setfl, fstat,
+    futimens, makedev, mkdirat, mknodat, open, symlinkat, utimensat,
 };
 use rustix::io::Errno;
 use shoal_files::archive::{Archive, Entry, Kind};
@@ -320,9 +320,29 @@ fn write_to(
     if entry.kind != Kind::File {
         bail!("{} takes what is in a file, and this is none", special.display());
     }
-    let file = fs::OpenOptions::new().write(true).open(special);
+    let found = special.metadata().map(|found| found.file_type());
+    let is_device = found.as_ref().is_ok_and(|one| one.is_block_device() || one.is_char_device());
+    // Elsewhere it may have come with an earlier copy, and be the host's disk.
+    if is_device && !special.canonicalize().is_ok_and(|place| place.starts_with("/dev")) {
+        bail!("{} is a device outside /dev: nothing is copied to it", special.display());
+    }
+    let file = open_special(special);
     let written = file.and_then(|file| archive.copy(entry, file));
     written.with_context(|| format!("can't write {}", special.display()))
+}
+
+/// For writing. A pipe without a reader is waited for, and that is told.
+fn open_special(special: &Path) -> io::Result<fs::File> {
+    let flags = OFlags::WRONLY | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let opened = match open(special, flags | OFlags::NONBLOCK, Mode::empty()) {
+        Err(Errno::NXIO) => {
+            output::note(format_args!("waiting for somebody to read {}", special.display()));
+            open(special, flags, Mode::empty())
+        }
+        opened => opened,
+    }?;
+    fcntl_setfl(&opened, OFlags::empty())?;
+    Ok(opened.into())
 }
 
 #[cfg(test)]
@@ -489,6 +509,17 @@ mod tests {
             let refused = Unpack::new("/app", &target, false, true).unwrap().unpack(&archive[..]);
             assert!(refused.unwrap_err().to_string().contains("in the container"));
             assert!(target.symlink_metadata().is_err());
+        }
+    }
+
+    #[test]
+    fn a_device_that_an_earlier_copy_has_left_takes_nothing() {
+        let home = tempfile::tempdir().unwrap();
+        let (device, kind) = (home.path().join("disk"), FileType::CharacterDevice);
+        if mknodat(rustix::fs::CWD, &device, kind, Mode::RWXU, makedev(1, 3)).is_ok() {
+            let file = archive(&[("app", EntryType::Regular, 0o644, "x")]);
+            let refused = unpack("/app", &device, &file).unwrap_err();
+            assert!(refused.to_string().contains("outside /dev"), "{refused}");
         }
     }
 
