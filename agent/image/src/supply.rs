@@ -71,6 +71,16 @@ impl Supply {
         (spoilt < MOST_SPOILT).then(search)
     }
 
+    /// Looks for a layer by its own digest. Nodes have it in different forms, so one alone is asked, and none is to wait for
+    /// this one.
+    pub(crate) async fn search_layer(&self, diff_id: &Digest) -> Option<Search> {
+        let manifest = self.manifest.get().cloned();
+        let wanted = Wanted { blob: diff_id.clone(), manifest, is_last: true };
+        let search = Search::begin(&self.store, self.store.peers.get()?, wanted, true);
+        search.begin_anew().await;
+        Some(search)
+    }
+
     fn spoilt(&self) -> MutexGuard<'_, BTreeMap<Digest, Spoilt>> {
         self.spoilt.lock().unwrap_or_else(PoisonError::into_inner)
     }

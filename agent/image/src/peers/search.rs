@@ -134,6 +134,19 @@ impl Search {
         timeout(longest, all).await.unwrap_or(false)
     }
 
+    /// Bytes of the blob, as the first node says that has all of it.
+    pub(crate) async fn size(&self) -> Option<u64> {
+        let found = async {
+            loop {
+                let peer = self.peer(0).await?;
+                if let Some(size) = self.read(&peer, 0, 1).await.and_then(|part| part.size) {
+                    return Some(size);
+                }
+            }
+        };
+        timeout(STANDSTILL, found).await.ok().flatten()
+    }
+
     /// The whole blob, checked, if a node has it by then and it is not longer than that.
     pub(crate) async fn document(&self, longest: u64, patience: Duration) -> Option<Bytes> {
         let found = async {

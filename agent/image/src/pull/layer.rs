@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 
 use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::intake::{IntakeError, receive};
-use crate::layer::{Expected, LayerError};
+use crate::layer::{Expected, Feed, LayerError};
 use crate::manifest::Blob;
 use crate::progress::{Counter, LayerState, Row};
 use crate::store::{Inner, Lease};
@@ -43,6 +44,10 @@ pub(super) async fn fetch(
             // Another pull has tried, from another repository maybe: this one's may do better.
             _ if !begun => {}
             Some(Err(IntakeError::Content(_))) if supply.distrust(&blob.digest, &mut doubts) => {}
+            Some(Err(IntakeError::Other(error @ ImageError::Nowhere(_)))) => {
+                let has_come = in_any_form(store, supply, diff_id, &row.counter()).await;
+                return if has_come { Ok(()) } else { Err(error) };
+            }
             Some(Err(IntakeError::Other(error))) => return Err(error),
             Some(Err(IntakeError::Content(source))) => {
                 let (image, digest) = (image.to_owned(), blob.digest.clone());
@@ -69,16 +74,7 @@ async fn transfer(
     let lease = Lease::new(&store, vec![blob.digest.clone(), diff_id.clone()]);
     let expected =
         Expected { blob: Some((blob.digest.clone(), blob.size)), diff_id: Some(diff_id) };
-    let unpacking = tokio::task::spawn_blocking({
-        let store = Arc::clone(&store);
-        move || {
-            let received = receive(&store.content, source, expected)?;
-            let layer = received.keep(&store.content)?;
-            store.content.wait_for_image(&layer.diff_id);
-            drop(lease);
-            Ok::<_, IntakeError>(())
-        }
-    });
+    let unpacking = unpack(&store, source, expected, lease);
     let downloaded = supply.blob(search.as_ref(), &blob, &feed, &counter).await;
     // Without an end, the other side gives up and cleans up.
     drop(feed);
@@ -99,4 +95,45 @@ async fn transfer(
         supply.settle(&search, &blob.digest, &came).await;
     }
     came
+}
+
+/// A node that had a layer before an image has it as it came then, which may be packed in another way than that image says.
+/// Returns whether one has given it so.
+async fn in_any_form(
+    store: &Arc<Inner>,
+    supply: &Supply,
+    diff_id: &Digest,
+    counter: &Counter,
+) -> bool {
+    let Some(search) = supply.search_layer(diff_id).await else { return false };
+    let Some(size) = search.size().await else { return false };
+    counter.rewind(0);
+    let (feed, source) = mpsc::channel(PIECES);
+    let lease = Lease::new(store, vec![diff_id.clone()]);
+    let expected = Expected { blob: None, diff_id: Some(diff_id.clone()) };
+    let unpacking = unpack(store, source, expected, lease);
+    search.blob(size, &feed, counter).await;
+    drop(feed);
+    let has_come = matches!(unpacking.await, Ok(Ok(())));
+    if has_come {
+        counter.set(LayerState::Done);
+    }
+    has_come
+}
+
+/// Has a thread put what comes into the store. `lease`: of what is known of it before.
+fn unpack(
+    store: &Arc<Inner>,
+    source: mpsc::Receiver<Feed>,
+    expected: Expected,
+    lease: Lease,
+) -> JoinHandle<Result<(), IntakeError>> {
+    let store = Arc::clone(store);
+    tokio::task::spawn_blocking(move || {
+        let received = receive(&store.content, source, expected)?;
+        let _leases = [lease, Lease::new(&store, vec![received.layer.blob.clone()])];
+        let layer = received.keep(&store.content)?;
+        store.content.wait_for_image(&layer.diff_id);
+        Ok(())
+    })
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use shoal_image::{ImageError, ImportOptions, Logins, PruneOptions};
 
-use crate::build::{big, image, tar};
+use crate::build::{Packed, big, image, layer, tar};
 use crate::network::{Faith, Network, Node};
 use crate::server::Server;
 use crate::{no_root, reference};
@@ -41,6 +41,27 @@ async fn an_image_that_was_made_on_a_node_comes_from_there() {
     network.lose(other.id);
     let alone = network.node(3).await.pull(&name).await.unwrap_err();
     assert!(matches!(alone, ImageError::Nowhere(_)), "{alone}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_layer_is_passed_on_in_the_form_that_a_node_has_it_in() {
+    if no_root() {
+        return;
+    }
+    let (server, network) = (Server::start().await, Network::new());
+    let [earlier, wanted] =
+        [Packed::Zstd, Packed::Gzip].map(|packed| image(&[layer(&[("file", "text")], packed)]));
+    server.push("earlier", "1", &earlier);
+    server.push("app", "1", &wanted);
+    let name = reference(&format!("{}@{}", server.name("app"), wanted.digest()));
+    let first = network.node(1).await;
+    first.pull(&reference(&server.name("earlier:1"))).await.unwrap();
+    first.pull(&name).await.unwrap();
+    network.tell(&first, &[wanted.digest()]);
+    drop(server);
+    let second = network.node(2).await;
+    assert_eq!(second.pull(&name).await.unwrap(), wanted.id());
+    assert_eq!(second.store.verify(None).await.unwrap(), []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
