@@ -28,6 +28,10 @@ pub enum RegistryError {
     Denied { host: String, repository: String, reason: String },
     #[error("registry {host} refused the user name and password; log in again: {}", logins(.host))]
     BadCredentials { host: String },
+    #[error(
+        "{away}; its mirror {mirror} denies access, and takes the login of \"ctl login --cluster {mirror}\""
+    )]
+    MirrorDenied { away: Box<RegistryError>, mirror: String },
     #[error("registry {host} refuses connections; is it running and is its port right?")]
     Refused { host: String },
     #[error(
@@ -188,7 +192,7 @@ impl RegistryError {
 
     /// Is the registry away, or does it have a bad moment? Then it has said nothing about the image.
     pub(crate) const fn is_away(&self) -> bool {
-        self.is_transient() || matches!(self, Self::Name { .. })
+        self.is_transient() || matches!(self, Self::Name { .. } | Self::MirrorDenied { .. })
     }
 
     /// Was no connection made at all? For a first request that is an answer; within a transfer it

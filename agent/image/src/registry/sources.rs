@@ -31,14 +31,16 @@ struct Source {
     knows_tags: bool,
     /// It is not asked any more.
     has_failed: AtomicBool,
+    /// For want of a login.
+    has_denied: AtomicBool,
     /// Once it was reached.
     session: OnceCell<Arc<Session>>,
 }
 
 impl Source {
     fn new(host: &str, repository: String, knows_tags: bool) -> Self {
-        let (has_failed, session) = (AtomicBool::default(), OnceCell::new());
-        Self { host: host.to_owned(), repository, knows_tags, has_failed, session }
+        let (has_failed, has_denied, session) = Default::default();
+        Self { host: host.to_owned(), repository, knows_tags, has_failed, has_denied, session }
     }
 }
 
@@ -96,8 +98,24 @@ impl Sources {
             tracing::warn!(mirror = mirror.host, %error, "a mirror can't serve, the next is asked");
             self.registries.note_failure(&mirror.host, &error);
             mirror.has_failed.store(true, Ordering::Relaxed);
+            let has_denied = matches!(
+                error,
+                RegistryError::Denied { .. } | RegistryError::BadCredentials { .. }
+            );
+            mirror.has_denied.store(has_denied, Ordering::Relaxed);
         }
-        ask(self.session(&self.registry, false).await?).await
+        let session = self.session(&self.registry, false).await;
+        ask(session.map_err(|error| self.with_denials(error))?).await
+    }
+
+    /// Where a mirror is the only way to a registry, what that one has said is what people need to know.
+    fn with_denials(&self, error: RegistryError) -> RegistryError {
+        match self.mirrors.iter().find(|mirror| mirror.has_denied.load(Ordering::Relaxed)) {
+            Some(mirror) if error.is_away() => {
+                RegistryError::MirrorDenied { away: error.into(), mirror: mirror.host.clone() }
+            }
+            _ => error,
+        }
     }
 
     /// What has come was not what it should be, and some of it may be a mirror's: one less is asked from then

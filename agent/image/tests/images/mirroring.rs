@@ -101,3 +101,18 @@ async fn a_mirror_may_be_asked_for_what_has_a_digest_alone() {
     assert_eq!(pulled.id, built.id(), "the mirror has an old one under the tag");
     assert!(mirror.requests().contains(&blob) && !registry.requests().contains(&blob));
 }
+
+#[tokio::test]
+async fn a_mirror_that_wants_a_login_is_named_when_the_registry_is_away() {
+    if no_root() {
+        return;
+    }
+    let (registry, mirror) = (Server::start().await, Server::start().await);
+    mirror.push("app", "1", &app().0);
+    mirror.access(Access::Basic);
+    let (store, name) =
+        (store(&registry, &mirror.address.to_string()).await, registry.name("app:1"));
+    drop(registry);
+    let refused = store.pull(&name).await.unwrap_err().to_string();
+    assert!(refused.contains(&format!("ctl login --cluster {}", mirror.address)), "{refused}");
+}
