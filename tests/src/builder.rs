@@ -91,7 +91,7 @@ pub fn build(
                     }
                     Progress::Log(log) => built.output += &String::from_utf8_lossy(&log.data),
                     Progress::Warning(warning) => built.warnings.push(warning.rule),
-                    Progress::Archive(_) => {}
+                    Progress::Archive(_) | Progress::Kept(_) => {}
                     Progress::Done(done) => built.done = Some(done),
                 },
                 Ok(None) => break,

@@ -4,9 +4,12 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::os::unix::net::UnixListener;
+use std::net::Shutdown;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildSecret, BuildSpec, BuildSsh};
@@ -138,6 +141,63 @@ fn a_dockerfile_of_many_stages_is_an_image_that_runs() {
     shop.write("src/b", "c\n");
     shop.build(STAGES).must();
     assert_eq!(shop.run(&["cat", "/app/all"]), "a\nc\nmore\n");
+}
+
+#[test]
+fn from_afar_only_what_has_changed_is_sent() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let shop = Shop::new();
+    shop.write("Dockerfile", "FROM busybox\nCOPY . /app/\n");
+    shop.write("deep/large", &"x".repeat(1 << 20));
+    for name in ["deep/changed", "gone/file"] {
+        shop.write(name, "old\n");
+    }
+    let age = || shop.context().join("gone/file").metadata().unwrap().modified().unwrap().elapsed();
+    until("a change would show", || age().unwrap().as_secs(), |seconds| *seconds > 3);
+    let socket = shop.agent.dir().join("far.sock");
+    let sent = relay(&socket, shop.agent.socket());
+    let build = || {
+        let mut ctl = Command::new(shoal_tests::binary("ctl"));
+        ctl.arg(format!("--host=unix://{}", socket.display())).args(["build", "-q", "-t", "app"]);
+        let built = ctl.arg(shop.context()).output().unwrap();
+        assert!(built.status.success(), "{built:?}");
+        sent.swap(0, Ordering::Relaxed)
+    };
+    assert!(build() > 1 << 20);
+    shop.write("deep/changed", "new\n");
+    fs::remove_dir_all(shop.context().join("gone")).unwrap();
+    assert!(build() < 32 << 10);
+    let seen = shop.run(&["sh", "-c", "cd /app; ls; cat deep/changed; wc -c <deep/large"]);
+    assert_eq!(seen, "Dockerfile\ndeep\nnew\n1048576\n");
+    shop.agent.must(&["build", "prune", "-af"]);
+    assert!(build() > 1 << 20);
+}
+
+/// Passes connections on, as ssh does with a socket. Returns the count of bytes that go to the agent.
+fn relay(socket: &Path, agent: PathBuf) -> Arc<AtomicUsize> {
+    let (listener, sent) = (UnixListener::bind(socket).unwrap(), Arc::<AtomicUsize>::default());
+    let pass = |mut from: UnixStream, mut to: UnixStream, count: Arc<AtomicUsize>| {
+        std::thread::spawn(move || {
+            let mut piece = vec![0; 64 << 10];
+            while let Ok(length @ 1..) = from.read(&mut piece) {
+                count.fetch_add(length, Ordering::Relaxed);
+                let _ = to.write_all(&piece[..length]);
+            }
+            let _ = to.shutdown(Shutdown::Both);
+        });
+    };
+    let count = Arc::clone(&sent);
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let agent = UnixStream::connect(&agent).unwrap();
+            pass(client.try_clone().unwrap(), agent.try_clone().unwrap(), Arc::clone(&count));
+            pass(agent, client, Arc::default());
+        }
+    });
+    sent
 }
 
 #[test]

@@ -4,7 +4,8 @@
 //!
 //! - `solver`: all stages that the target needs, side by side; `stage`: one stage's instructions.
 //! - `early`: steps that begin before their turn; `twins`: those that several stages or builds need, and one does.
-//! - `context`, `fetch`: where files come from. A folder is read in place. `arguments`: what is asked for by `--build-arg`.
+//! - `context`, `fetch`: where files come from. A folder is read in place; `listed`: one on another host.
+//!   `arguments`: what is asked for by `--build-arg`.
 //! - `workshop`, `gate`: where git works, and its way out.
 //! - `tree`, `find`, `filter`, `plan`, `copy`, `key`: what COPY and ADD copy, decided without a mount; `write` does it, and
 //!   `lay` is the whole way.
@@ -33,6 +34,7 @@ mod gate;
 mod hashes;
 mod key;
 mod lay;
+mod listed;
 mod mask;
 mod owner;
 mod plan;
@@ -65,6 +67,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 pub use context::Context;
 pub use error::BuildError;
+pub use listed::Listed;
 pub use run::{
     Command, CommandError, CommandMount, MountSource, NetworkMode, Output, Runner, Running,
 };
@@ -86,7 +89,7 @@ use crate::store::{CachedFolder, CachedStep, ImageStore, PruneSteps};
 
 /// What a Dockerfile is called unless somebody says a name.
 const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
-/// Folders of cache mounts that nobody has used for so long go by themselves.
+/// Folders of cache mounts and copies of contexts that nobody has used for so long go by themselves.
 const AGE: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// What to build, of what.
@@ -119,7 +122,7 @@ impl ImageStore {
         let exchange = exchange::Exchange::read(&spec)?;
         let commands = Arc::clone(&runner);
         let reach = Reach::of_strangers(Arc::new(move |address| commands.is_apart(address)));
-        let (contexts, images) = self.open_contexts(&spec, contexts, &reach).await?;
+        let (contexts, images) = self.open_contexts(&spec, contexts, &reach, &report).await?;
         let (name, text) = script(&spec, &contexts[""])?;
         let file = Arc::new(Dockerfile::parse(&name, &text)?);
         // Folders are called so, too.
@@ -206,6 +209,7 @@ impl ImageStore {
         spec: &BuildSpec,
         contexts: BTreeMap<String, Context>,
         reach: &Reach,
+        report: &Report,
     ) -> Result<(BTreeMap<String, Opened>, BTreeMap<String, String>), BuildError> {
         let (mut folders, mut images) = (BTreeMap::new(), BTreeMap::new());
         let store = &self.inner;
@@ -217,7 +221,9 @@ impl ImageStore {
         let open = contexts.into_iter().map(|(name, context)| async move {
             let opened = match context {
                 Context::Image(image) => Err(image),
-                context => Ok(context::open(store, context, keeps_git, reach).await?),
+                context => {
+                    Ok(context::open(store, &name, context, keeps_git, reach, report).await?)
+                }
             };
             Ok::<_, BuildError>((name, opened))
         });

@@ -28,7 +28,7 @@ pub(crate) const MAX_DOCUMENT: u64 = 4 << 20;
 
 /// Layers of an image, as many as Docker has ever made: their paths must fit into one page, which
 /// is what mount(2) takes.
-const MAX_LAYERS: usize = 127;
+pub(crate) const MAX_LAYERS: usize = 127;
 
 /// Volumes that an image may declare: each is a folder and a mount of every container of it.
 const MAX_VOLUMES: usize = 1000;

@@ -36,6 +36,7 @@ pub(crate) use layout::names;
 pub(crate) use lease::Lease;
 pub(crate) use staging::Staging;
 pub(crate) use steps::Made;
+pub(crate) use waiting::boot;
 
 use crate::build::{Hashes, Twins, clear_workshops};
 use crate::digest::Digest;

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use shoal_image::PruneSteps;
-use shoal_image::build::{self, BuildError, Context};
+use shoal_image::build::{self, BuildError, Context, Listed};
 use shoal_proto::time::{system_time, timestamp};
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_progress::Progress;
@@ -16,8 +16,10 @@ use shoal_proto::v1::build_request::Request as Part;
 use shoal_proto::v1::builds_server::Builds;
 use shoal_proto::v1::{
     BuildCacheEntry, BuildContext, BuildProgress, BuildRequest, BuildSpec, HeldFile,
-    ListBuildCacheRequest, ListBuildCacheResponse, PruneBuildCacheRequest, PruneBuildCacheResponse,
+    ListBuildCacheRequest, ListBuildCacheResponse, ListedFile, PruneBuildCacheRequest,
+    PruneBuildCacheResponse,
 };
+use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -65,15 +67,27 @@ fn refused(error: &BuildError) -> Status {
     }
 }
 
-/// The writing ends of archives that are still to come.
-type Archives = BTreeMap<String, mpsc::Sender<io::Result<Bytes>>>;
+/// The writing ends of what is still to come, by the contexts' names.
+#[derive(Default)]
+struct Coming {
+    lists: BTreeMap<String, mpsc::Sender<Vec<ListedFile>>>,
+    archives: BTreeMap<String, mpsc::Sender<io::Result<Bytes>>>,
+}
+
+impl Coming {
+    fn archive(&mut self, context: &str) -> Box<dyn AsyncRead + Send + Unpin> {
+        let (sender, pieces) = mpsc::channel(PIECES);
+        self.archives.insert(context.to_owned(), sender);
+        Box::new(StreamReader::new(ReceiverStream::new(pieces)))
+    }
+}
 
 /// A context as whoever reads it needs it. `peer`: the caller's process.
 fn context(
     name: &str,
     context: BuildContext,
     peer: Option<i32>,
-    archives: &mut Archives,
+    coming: &mut Coming,
 ) -> Result<Context, Status> {
     Ok(match context.source {
         Some(Source::Folder(HeldFile { descriptor, device, inode, path })) => {
@@ -81,10 +95,11 @@ fn context(
             let held = PathBuf::from(format!("/proc/{peer}/fd/{descriptor}"));
             Context::Held { path: held, device, inode, name: path }
         }
-        Some(Source::Sent(_)) => {
-            let (sender, pieces) = mpsc::channel(PIECES);
-            archives.insert(name.to_owned(), sender);
-            Context::Archive(Box::new(StreamReader::new(ReceiverStream::new(pieces))))
+        Some(Source::Sent(_)) => Context::Archive(coming.archive(name)),
+        Some(Source::Listed(folder)) => {
+            let (sender, files) = mpsc::channel(PIECES);
+            coming.lists.insert(name.to_owned(), sender);
+            Context::Listed(Listed { name: folder, files, archive: coming.archive(name) })
         }
         Some(Source::Url(url)) => Context::Url(url),
         Some(Source::Image(image)) => Context::Image(image),
@@ -92,11 +107,20 @@ fn context(
     })
 }
 
-/// Passes on the archives that come, each to its own reader.
-async fn receive(mut parts: Streaming<BuildRequest>, mut archives: Archives) {
+/// Passes on the lists and archives that come, each to its own reader.
+async fn receive(mut parts: Streaming<BuildRequest>, coming: Coming) {
+    let Coming { mut lists, mut archives } = coming;
     while !archives.is_empty() {
         let part = match parts.next().await {
             Some(Ok(BuildRequest { request: Some(Part::Archive(part)) })) => part,
+            Some(Ok(BuildRequest { request: Some(Part::List(part)) })) => {
+                if part.files.is_empty() {
+                    lists.remove(&part.context);
+                } else if let Some(reader) = lists.get(&part.context) {
+                    let _ = reader.send(part.files).await;
+                }
+                continue;
+            }
             // Without its end, an archive is none.
             _ => break,
         };
@@ -107,6 +131,7 @@ async fn receive(mut parts: Streaming<BuildRequest>, mut archives: Archives) {
             let _ = reader.send(Ok(part.data)).await;
         }
     }
+    drop(lists);
     for reader in archives.into_values() {
         let _ = reader.send(Err(io::ErrorKind::UnexpectedEof.into())).await;
     }
@@ -116,12 +141,12 @@ fn request(
     node: &Node,
     mut spec: BuildSpec,
     peer: Option<i32>,
-) -> Result<(build::BuildRequest, Archives), Status> {
-    let mut archives = Archives::new();
+) -> Result<(build::BuildRequest, Coming), Status> {
+    let mut coming = Coming::default();
     let mut contexts = BTreeMap::new();
     let main = spec.context.take().map(|context| (String::new(), context));
     for (name, given) in main.into_iter().chain(std::mem::take(&mut spec.additional_contexts)) {
-        let given = context(&name, given, peer, &mut archives)?;
+        let given = context(&name, given, peer, &mut coming)?;
         contexts.insert(name, given);
     }
     let mut ssh = BTreeMap::new();
@@ -132,7 +157,7 @@ fn request(
         ssh.insert(agent.id, socket);
     }
     let logins = node.logins(std::mem::take(&mut spec.logins).into_values());
-    Ok((build::BuildRequest { spec, contexts, logins, ssh }, archives))
+    Ok((build::BuildRequest { spec, contexts, logins, ssh }, coming))
 }
 
 #[tonic::async_trait]
@@ -149,7 +174,7 @@ impl Builds for BuildsApi {
         let Some(Part::Spec(spec)) = first else {
             return Err(Status::invalid_argument("a build begins with what to build"));
         };
-        let (request, archives) = request(&self.node, spec, peer)?;
+        let (request, coming) = request(&self.node, spec, peer)?;
         let (images, stop) = (self.node.images.clone(), self.stop.clone());
         let runner = Arc::new(self.commands.clone());
         let (sender, stream) = mpsc::channel(BACKLOG);
@@ -163,7 +188,7 @@ impl Builds for BuildsApi {
                 }
             };
             let work = async {
-                let receive = tokio::spawn(receive(parts, archives));
+                let receive = tokio::spawn(receive(parts, coming));
                 let built = images.build(runner, request, progress).await;
                 receive.abort();
                 built
@@ -200,7 +225,7 @@ impl Builds for BuildsApi {
         let folders = folders.into_iter().map(|folder| BuildCacheEntry {
             id: folder.id,
             description: folder.name,
-            kind: "mount".to_owned(),
+            kind: if folder.is_context { "source" } else { "mount" }.to_owned(),
             size_bytes: folder.size,
             created_at: Some(timestamp(folder.created)),
             used_at: Some(timestamp(folder.used)),

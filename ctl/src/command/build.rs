@@ -6,6 +6,7 @@ mod call;
 pub(super) mod context;
 mod excerpt;
 mod export;
+mod list;
 mod moot;
 pub(super) mod options;
 mod pack;

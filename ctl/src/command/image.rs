@@ -288,6 +288,10 @@ const HEADS: &[(&str, &str)] = &[
     ("CreatedSince", "CREATED"),
     ("CreatedAt", "CREATED AT"),
     ("Size", "SIZE"),
+    ("VirtualSize", "SIZE"),
+    ("Containers", "CONTAINERS"),
+    ("SharedSize", "SHARED SIZE"),
+    ("UniqueSize", "UNIQUE SIZE"),
 ];
 
 /// One for each of its names.
@@ -302,6 +306,11 @@ fn rows(image: &ImageSummary, whole: bool, with_digests: bool) -> Vec<Row> {
             "CreatedSince": when::ago(image.created.as_ref()),
             "CreatedAt": when::go(image.created.as_ref()),
             "Size": ByteSize(image.size).to_string(),
+            "VirtualSize": ByteSize(image.size).to_string(),
+            // As in Docker, which has them in `system df` alone.
+            "Containers": "N/A",
+            "SharedSize": "N/A",
+            "UniqueSize": "N/A",
         };
         Row::new(&id, fields)
     };

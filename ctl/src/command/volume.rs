@@ -167,6 +167,7 @@ const TABLE: Table<'_> = Table {
         ("Scope", "SCOPE"),
         ("Mountpoint", "MOUNTPOINT"),
         ("Links", "LINKS"),
+        ("Size", "SIZE"),
         ("Labels", "LABELS"),
     ],
     shown: &["Driver", "Name"],
@@ -179,6 +180,8 @@ fn row(volume: &Volume) -> Row {
         "Scope": "local",
         "Mountpoint": &volume.mountpoint,
         "Links": volume.used_by.len().to_string(),
+        // As in Docker: `system df` counts it.
+        "Size": "N/A",
         "Labels": labels(&volume.labels),
         "Label": label(&volume.labels),
     };

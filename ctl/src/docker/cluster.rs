@@ -56,7 +56,8 @@ pub(crate) fn node(node: &Node) -> Value {
             "Availability": spec.availability().to_string(),
         },
         "Description": object! {
-            "Hostname": host.hostname,
+            // What listings and constraints mean by it.
+            "Hostname": &spec.name,
             "Platform": object! { "Architecture": platform.architecture, "OS": platform.os },
             "Resources": resources(host.resources.as_ref()),
             "Engine": object! { "EngineVersion": host.agent_version, "Labels": host.labels },

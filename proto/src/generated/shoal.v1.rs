@@ -12655,7 +12655,7 @@ pub mod blobs_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BuildRequest {
-    #[prost(oneof = "build_request::Request", tags = "1, 2")]
+    #[prost(oneof = "build_request::Request", tags = "1, 2, 3")]
     pub request: ::core::option::Option<build_request::Request>,
 }
 /// Nested message and enum types in `BuildRequest`.
@@ -12667,6 +12667,9 @@ pub mod build_request {
         /// The next piece of a context that is sent.
         #[prost(message, tag = "2")]
         Archive(super::ContextArchive),
+        /// The next piece of one that is listed.
+        #[prost(message, tag = "3")]
+        List(super::ContextList),
     }
 }
 impl ::prost::Name for BuildRequest {
@@ -12677,6 +12680,65 @@ impl ::prost::Name for BuildRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.BuildRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ContextList {
+    /// Which of the contexts; empty: the main one.
+    #[prost(string, tag = "1")]
+    pub context: ::prost::alloc::string::String,
+    /// Each folder before what is in it. None: that was all of it.
+    #[prost(message, repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<ListedFile>,
+}
+impl ::prost::Name for ContextList {
+    const NAME: &'static str = "ContextList";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ContextList".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ContextList".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListedFile {
+    /// From the context's top.
+    #[prost(bytes = "vec", tag = "1")]
+    pub path: ::prost::alloc::vec::Vec<u8>,
+    /// Another whenever anything about a regular file is. Empty: that can't be told, or it is none.
+    #[prost(bytes = "vec", tag = "2")]
+    pub version: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bool, tag = "3")]
+    pub is_folder: bool,
+}
+impl ::prost::Name for ListedFile {
+    const NAME: &'static str = "ListedFile";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListedFile".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListedFile".into()
+    }
+}
+/// The answer to a list: the archive has all that the agent has not kept.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptFiles {
+    #[prost(string, tag = "1")]
+    pub context: ::prost::alloc::string::String,
+    /// A bit for each of the list, from the lowest of the first byte on. Those that there is none for are missing.
+    #[prost(bytes = "vec", tag = "2")]
+    pub bits: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for KeptFiles {
+    const NAME: &'static str = "KeptFiles";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.KeptFiles".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.KeptFiles".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12700,7 +12762,7 @@ impl ::prost::Name for ContextArchive {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildContext {
-    #[prost(oneof = "build_context::Source", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "build_context::Source", tags = "1, 2, 3, 4, 5")]
     pub source: ::core::option::Option<build_context::Source>,
 }
 /// Nested message and enum types in `BuildContext`.
@@ -12718,6 +12780,9 @@ pub mod build_context {
         /// The files of an image.
         #[prost(string, tag = "4")]
         Image(::prost::alloc::string::String),
+        /// A folder that the agent keeps a copy of, by this name. Its list follows, and after the answer an archive.
+        #[prost(string, tag = "5")]
+        Listed(::prost::alloc::string::String),
     }
 }
 impl ::prost::Name for BuildContext {
@@ -12927,7 +12992,7 @@ impl ::prost::Name for BuildOutput {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildProgress {
-    #[prost(oneof = "build_progress::Progress", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "build_progress::Progress", tags = "1, 2, 3, 4, 5, 6")]
     pub progress: ::core::option::Option<build_progress::Progress>,
 }
 /// Nested message and enum types in `BuildProgress`.
@@ -12945,6 +13010,8 @@ pub mod build_progress {
         Archive(::prost::bytes::Bytes),
         #[prost(message, tag = "5")]
         Done(super::BuildDone),
+        #[prost(message, tag = "6")]
+        Kept(super::KeptFiles),
     }
 }
 impl ::prost::Name for BuildProgress {
@@ -13292,7 +13359,7 @@ pub mod builds_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// First what to build, then the archives of those contexts that the agent is sent.
+        /// First what to build, then those contexts that the agent is sent, one after the other.
         pub async fn build(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::BuildRequest>,
@@ -13384,7 +13451,7 @@ pub mod builds_server {
             >
             + std::marker::Send
             + 'static;
-        /// First what to build, then the archives of those contexts that the agent is sent.
+        /// First what to build, then those contexts that the agent is sent, one after the other.
         async fn build(
             &self,
             request: tonic::Request<tonic::Streaming<super::BuildRequest>>,
@@ -13710,6 +13777,11 @@ pub struct ContainerConfig {
     pub service_id: ::prost::alloc::string::String,
     #[prost(string, tag = "12")]
     pub service_name: ::prost::alloc::string::String,
+    /// Who has made it did not mean to see this of its output. For those who look at it: whoever attaches gets all.
+    #[prost(bool, tag = "13")]
+    pub unattached_stdout: bool,
+    #[prost(bool, tag = "14")]
+    pub unattached_stderr: bool,
 }
 impl ::prost::Name for ContainerConfig {
     const NAME: &'static str = "ContainerConfig";

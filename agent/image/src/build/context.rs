@@ -12,7 +12,9 @@ use tokio::sync::mpsc;
 
 use super::error::BuildError;
 use super::fetch;
+use super::listed::{self, Listed};
 use super::plan::Origin;
+use super::report::Report;
 use super::stop::Stop;
 use super::tree::Tree;
 use crate::error::{ImageError, is_full};
@@ -39,6 +41,8 @@ pub enum Context {
         /// As people call it.
         name: String,
     },
+    /// A folder on another host.
+    Listed(Listed),
     /// An archive, plain or compressed with gzip, bzip2, xz or zstd.
     Archive(Box<dyn AsyncRead + Send + Unpin>),
     /// An archive at an address, or a git repository: `https://….git#BRANCH:FOLDER`.
@@ -103,12 +107,18 @@ impl Opened {
 /// Opens a context; none for an image, which is for others to find. `keeps_git`: with the history of a repository.
 pub(super) async fn open(
     store: &Arc<Inner>,
+    name: &str,
     context: Context,
     keeps_git: bool,
     reach: &Reach,
+    report: &Report,
 ) -> Result<Opened, BuildError> {
     match context {
         Context::Held { path, device, inode, name } => hold(&path, device, inode, &name),
+        Context::Listed(folder) => {
+            let copied = listed::open(store, name, folder, report).await;
+            copied.map_err(|error| BuildError::Context(format!("the context's copy: {error}")))
+        }
         Context::Archive(reader) => {
             let unpacked = unpack(store, reader).await;
             unpacked.map_err(|error| BuildError::Context(format!("the context's archive: {error}")))
@@ -162,18 +172,28 @@ pub(super) fn extract(store: &Inner, packed: impl Read, stop: &Stop) -> io::Resu
     let staging = store.content.staging().map_err(io::Error::other)?;
     let root = staging.path().join("files");
     std::fs::create_dir(&root)?;
+    extract_to(store, packed, &root, stop)?;
+    staged(staging, &root)
+}
+
+/// The same into a folder that is there, over what is in it.
+pub(super) fn extract_to(
+    store: &Inner,
+    packed: impl Read,
+    root: &Path,
+    stop: &Stop,
+) -> io::Result<()> {
     // However short it is, it can hold zeros for hours.
     let plain = stop.around(decompress(packed).map_err(io::Error::other)?);
     let mut archive = Archive::new(BufReader::with_capacity(PIECE, plain));
-    let extracted = extract_files(&mut archive, &root).map_err(LayerError::from);
+    let extracted = extract_files(&mut archive, root).map(drop).map_err(LayerError::from);
     extracted.map_err(|error| match error.local().is_some_and(is_full) {
         true => {
             let path = store.content.layout().root().to_owned();
             io::Error::other(ImageError::DiskFull { path })
         }
         false => io::Error::other(error),
-    })?;
-    staged(staging, &root)
+    })
 }
 
 /// Makes a folder of the store's a context, which goes with it.

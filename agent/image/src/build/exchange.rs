@@ -20,14 +20,13 @@ use crate::assemble::{Documents, configuration_for};
 use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::image::Image;
+use crate::manifest::MAX_LAYERS;
 use crate::reference::Reference;
 use crate::registry::Logins;
 use crate::store::{ImageStore, Inner, Lease, Made};
 
 /// Where an image's configuration has it.
 const KEY: &str = "shoal.build.steps";
-/// Layers of one image.
-const MOST_LAYERS: usize = 127;
 
 /// A step, and what it is found by.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -244,7 +243,7 @@ fn keep(store: &Arc<Inner>, mut steps: Vec<Told>, name: &Reference) -> Result<()
     let mut layers = Vec::new();
     steps.retain(|step| match &step.made.layer {
         Some(layer) if layers.contains(layer) => true,
-        Some(layer) if layers.len() < MOST_LAYERS => {
+        Some(layer) if layers.len() < MAX_LAYERS => {
             layers.push(layer.clone());
             true
         }

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use super::tree::Tree;
 use crate::digest::Digest;
 use crate::error::ImageError;
+use crate::manifest::MAX_LAYERS;
 use crate::store::{Inner, Lease};
 
 /// Cheap to clone.
@@ -62,6 +63,11 @@ impl Layer {
 }
 
 impl Files {
+    /// Whether no image can have one more layer.
+    pub(super) fn is_full(&self) -> bool {
+        self.layers.len() >= MAX_LAYERS
+    }
+
     /// Layers that are here; none when one has gone.
     pub(super) fn known(store: &Arc<Inner>, diff_ids: &[Digest]) -> Option<Self> {
         let layers = diff_ids.iter().map(|diff_id| Layer::known(store, diff_id));

@@ -89,7 +89,12 @@ impl Mason {
         now: i64,
     ) -> Result<(Done, Self), CopyError> {
         let tree = image.tree(&self.store)?;
-        let owner = owner::find(user, &tree).map_err(CopyError::at(path))?;
+        let place = tree.root().and_then(|root| root.resolve(path, &tree, true));
+        let owner = match place.is_ok_and(|place| place.dir.is_some()) {
+            // Nothing is made, so the user need not be there yet.
+            true => (0, 0),
+            false => owner::find(user, &tree).map_err(CopyError::at(path))?,
+        };
         let mut plan = Plan::new(Some(tree), self.stop.clone(), now)?;
         plan.make_folder(path, owner)?;
         self.lay(plan, Vec::new())

@@ -140,7 +140,13 @@ impl Put {
     fn sources(&self, wanted: &Wanted) -> Result<Vec<(PathBuf, Source)>, CopyError> {
         let (tree, root) = (&wanted.from.tree, Path::new(""));
         let Some((pivot, rest)) = wanted.path.split_once("/./").filter(|_| self.parents) else {
-            let found = find(tree, root, &wanted.path, self.parents)?.into_iter();
+            let find = |path| find(tree, root, path, self.parents);
+            // Dockerfile reference, "COPY, Source": `../a` means `a`. Where there is none, it is told as it was written.
+            let found = match wanted.path.trim_start_matches("../") {
+                within if within == wanted.path => find(within)?,
+                within => find(within).or_else(|_| find(&wanted.path))?,
+            };
+            let found = found.into_iter();
             return Ok(found.map(|source| (PathBuf::new(), source)).collect());
         };
         let (rest, is_pattern) = (rest.trim_start_matches('/'), is_pattern(pivot));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use shoal_proto::time::timestamp;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;
-use shoal_proto::v1::{BuildLog, BuildProgress, BuildStep, BuildWarning};
+use shoal_proto::v1::{BuildLog, BuildProgress, BuildStep, BuildWarning, KeptFiles};
 use tokio::sync::mpsc;
 
 use super::mask::Mask;
@@ -51,6 +51,11 @@ impl Report {
 
     pub(super) async fn warn(&self, warning: BuildWarning) {
         self.tell(Progress::Warning(warning)).await;
+    }
+
+    /// What the node has of a context that was listed.
+    pub(super) async fn kept(&self, files: KeptFiles) {
+        self.tell(Progress::Kept(files)).await;
     }
 
     pub(super) fn step(&self, name: String) -> Step {

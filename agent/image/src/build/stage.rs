@@ -27,6 +27,7 @@ use super::solver::{Given, Past, Solver, Stage};
 use crate::assemble::configuration_for;
 use crate::digest::Digest;
 use crate::error::ImageError;
+use crate::manifest::MAX_LAYERS;
 use crate::store::Made;
 
 /// What a stopped build has finished is remembered, if its digest is known so soon.
@@ -207,6 +208,12 @@ impl<'a> Work<'a> {
         };
         let has_layer = done.layer.is_some();
         if let Some(layer) = done.layer {
+            if self.files.is_full() {
+                let why = format!(
+                    "an image has {MAX_LAYERS} layers at the most: join steps, or copy from this stage to a new one"
+                );
+                return Err(instruction.place.error(why).into());
+            }
             self.files = self.files.with(layer);
         }
         // What changes nothing is in no cache, and its time would make another image with each build.

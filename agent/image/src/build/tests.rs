@@ -168,6 +168,7 @@ impl Bench {
                     Progress::Step(step) => heard.steps.push((step.name.clone(), step.state())),
                     Progress::Log(log) => heard.output += &String::from_utf8(log.data).unwrap(),
                     Progress::Warning(warning) => heard.warnings.push(warning.rule),
+                    Progress::Kept(_) => {}
                     Progress::Archive(bytes) => heard.archive.extend(bytes),
                     Progress::Done(_) => {}
                 }

@@ -1,4 +1,5 @@
-//! Folders that commands of builds find again (`RUN --mount=type=cache`): a compiler's objects, downloaded packages.
+//! Folders that commands of builds find again (`RUN --mount=type=cache`): a compiler's objects, downloaded packages. Copies
+//! of contexts on other hosts are kept in the same way.
 //!
 //! Each is `build/mounts/HASH/N`: the first for all who share it, further ones for those who want one for
 //! themselves while another has it. Nobody removes one that is in use.
@@ -28,6 +29,9 @@ const NAME: &str = "name";
 const USED: &str = "used";
 /// What a new one is called until it has its place.
 const FILES: &str = "files";
+
+/// How the ids of contexts' copies begin. No name that a Dockerfile makes up gives one: it is no digit of a hash.
+const CONTEXT: &str = "x";
 
 /// How those come along who want the same at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,8 +79,10 @@ enum Lock {
 pub struct CachedFolder {
     /// By which it can be told.
     pub id: String,
-    /// As the Dockerfile calls it.
+    /// As the Dockerfile calls it, or the host and path of a context.
     pub name: String,
+    /// It is a context's copy, and no cache mount.
+    pub is_context: bool,
     /// Bytes of its files.
     pub size: u64,
     /// When it was made.
@@ -115,6 +121,10 @@ fn root(layout: &Layout) -> PathBuf {
     layout.build().join("mounts")
 }
 
+fn hash(name: &str) -> String {
+    Digest::of(name.as_bytes()).hex()[..32].to_owned()
+}
+
 impl Inner {
     /// The folder of that name, once it may be used; made when there is none, and filled if that is said.
     pub(crate) async fn hold_cache(
@@ -124,7 +134,24 @@ impl Inner {
         like: Like,
         fill: Option<Fill>,
     ) -> Result<Held, ImageError> {
-        let id = Digest::of(name.as_bytes()).hex()[..32].to_owned();
+        self.hold_folder(hash(name), name, sharing, like, fill).await
+    }
+
+    /// The place of a context's copy, for one build alone.
+    pub(crate) async fn hold_context(self: &Arc<Self>, name: &str) -> Result<Held, ImageError> {
+        let owner = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        let id = format!("{CONTEXT}{}", hash(name));
+        self.hold_folder(id, name, Sharing::Private, Like { mode: 0o700, owner }, None).await
+    }
+
+    async fn hold_folder(
+        self: &Arc<Self>,
+        id: String,
+        name: &str,
+        sharing: Sharing,
+        like: Like,
+        fill: Option<Fill>,
+    ) -> Result<Held, ImageError> {
         let (number, lock) = self.caches.hold(&id, sharing).await;
         // Of those who share one, the first makes it, and the others wait until it is whole.
         let making = self.caches.lock((format!("{id}/new"), number)).write_owned().await;
@@ -180,6 +207,7 @@ impl Inner {
                 found.push(CachedFolder {
                     id: if number == 0 { id.clone() } else { format!("{id}-{number}") },
                     name: name.clone(),
+                    is_context: id.starts_with(CONTEXT),
                     size: size(&path),
                     created: time(&folder.join(NAME)).unwrap_or(used),
                     used,

@@ -103,8 +103,7 @@ impl Steps {
     pub(crate) fn load(layout: &Layout, content: &Content) -> Result<Self, ImageError> {
         let dir = layout.build().join("steps");
         fs::create_dir_all(&dir).map_err(|error| ImageError::io("create", &dir, error))?;
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        let boot = boot.trim().to_owned();
+        let boot = super::boot().trim().to_owned();
         let synced = fs::read_to_string(layout.build().join(SYNCED)).ok();
         let synced: u64 = synced.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
         let mut state = State { number: synced, ..State::default() };

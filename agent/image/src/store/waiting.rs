@@ -101,6 +101,6 @@ pub(super) fn spared(
 }
 
 /// Tells the host's boots apart; a line.
-pub(super) fn boot() -> String {
+pub(crate) fn boot() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }

@@ -53,7 +53,7 @@ struct Attempt<'a> {
     builds: &'a mut BuildsClient<Channel>,
     spec: &'a BuildSpec,
     contexts: &'a Contexts,
-    /// Folders go to the agent as archives.
+    /// Folders are sent to the agent.
     sent: bool,
 }
 
@@ -69,11 +69,12 @@ impl Attempt<'_> {
         let spec = Request::Spec(self.request()?);
         requests.send(BuildRequest { request: Some(spec) }).await?;
         let (failed, failure) = oneshot::channel();
+        let (answer, answers) = std::sync::mpsc::channel();
         if self.sent {
             let contexts = self.contexts.clone();
             // Nobody waits for it: who presses Ctrl-C while standard input says nothing is done.
             thread::spawn(move || {
-                if let Err(error) = pack::send(&contexts, &requests) {
+                if let Err(error) = pack::send(&contexts, &requests, &answers) {
                     // Gone: the build is over anyway.
                     let _ = failed.send(error);
                 }
@@ -86,6 +87,7 @@ impl Attempt<'_> {
                 has_begun = true;
                 match step.progress {
                     Some(Progress::Archive(piece)) => sink.write(&piece)?,
+                    Some(Progress::Kept(files)) => drop(answer.send(files)),
                     Some(Progress::Done(done)) => {
                         news.send((number, Progress::Done(done.clone()))).await?;
                         return Ok(done);

@@ -81,6 +81,12 @@ impl Held {
         Source::Folder(Arc::new(Self { ignore: script.ignore.clone(), ..self }))
     }
 
+    /// What an agent elsewhere knows it by.
+    fn name(&self) -> String {
+        let path = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
+        format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), path.display())
+    }
+
     fn wire(&self) -> anyhow::Result<HeldFile> {
         let found = self.folder.stat()?;
         Ok(HeldFile {
@@ -109,11 +115,12 @@ impl Source {
         }
     }
 
-    /// What the agent is told of it. `sent`: folders come to it as archives.
+    /// What the agent is told of it. `sent`: it can't read folders where they are.
     pub(super) fn wire(&self, sent: bool) -> anyhow::Result<BuildContext> {
         let source = match self {
             Self::Folder(held) if !sent => Wire::Folder(held.wire()?),
-            Self::Folder(_) | Self::Archive(_) => Wire::Sent(true),
+            Self::Folder(held) => Wire::Listed(held.name()),
+            Self::Archive(_) => Wire::Sent(true),
             Self::Address(address) => Wire::Url(address.clone()),
             Self::Image(image) => Wire::Image(image.clone()),
         };
@@ -214,7 +221,13 @@ pub(super) fn limited(file: impl Read) -> io::Result<String> {
     if bytes.len() as u64 > MOST {
         return Err(io::Error::other(format!("it has more than {} MiB", MOST >> 20)));
     }
-    String::from_utf8(bytes).map_err(|_| io::Error::other("it is no UTF-8 text"))
+    // Somebody's name in a comment, from before UTF-8, does no harm.
+    let is_read =
+        |line: &[u8]| line.trim_ascii_start().starts_with(b"#") || str::from_utf8(line).is_ok();
+    match bytes.split(|byte| *byte == b'\n').position(|line| !is_read(line)) {
+        Some(line) => Err(io::Error::other(format!("its line {} is no UTF-8 text", line + 1))),
+        None => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+    }
 }
 
 /// What comes by `ctl build -`.
@@ -271,7 +284,7 @@ mod tests {
         for text in ["", "FROM scratch\n", &"# long\n".repeat(200)] {
             assert!(matches!(piped(text.as_bytes()), Ok(Piped::Dockerfile(own)) if own == text));
         }
-        assert!(piped(&b"\xff\xfe"[..]).is_err());
+        assert!(piped(&b"\xff\xfe"[..]).is_err() && piped(&b"# M\xfcller\n"[..]).is_ok());
     }
 
     #[test]

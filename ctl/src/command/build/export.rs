@@ -68,6 +68,8 @@ impl Export {
                 "push" => export.push = flag(),
                 // The format of layers is that of registries, wherever they go.
                 "oci-mediatypes" | "compression" | "compression-level" | "force-compression" => {}
+                // SOURCE_DATE_EPOCH always holds for the files, too.
+                "rewrite-timestamp" if flag() => {}
                 _ => {
                     return Err(format!(
                         "{key:?} is unknown; there are type, dest, tar, name and push"

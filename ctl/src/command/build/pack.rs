@@ -1,30 +1,39 @@
-//! Folders as archives, for an agent that can't read them where they are: without what `.dockerignore` leaves out.
+//! Folders as archives, for an agent that can't read them where they are: without what `.dockerignore` leaves out, and
+//! what it has kept from earlier builds.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
+use std::sync::mpsc::Receiver;
 
 use anyhow::{Context, anyhow, bail};
 use rustix::fs::FileType;
 use shoal_dockerfile::{Ignore, Matches};
 use shoal_files::{Entry, Packer, Walk, kind};
 use shoal_proto::v1::build_request::Request;
-use shoal_proto::v1::{BuildRequest, ContextArchive};
+use shoal_proto::v1::{BuildRequest, ContextArchive, ContextList, KeptFiles, ListedFile};
 use tokio::sync::mpsc::Sender;
 
 use super::context::{Contexts, Held, Source, limited};
+use super::list::{Kept, listed};
 
 /// Bytes in one message.
 const CHUNK: usize = 128 << 10;
+/// Entries of a list in one message: paths have up to 4 KiB.
+const LISTED: usize = 500;
 
-/// Sends those that the agent doesn't get itself, one after the other. It blocks.
+/// Sends those that the agent doesn't get itself, one after the other. `answers`: the agent's, to lists. It blocks.
 ///
 /// # Errors
 /// One of them can't be read. That the agent wants no more is none: it says why.
-pub(super) fn send(contexts: &Contexts, requests: &Sender<BuildRequest>) -> anyhow::Result<()> {
+pub(super) fn send(
+    contexts: &Contexts,
+    requests: &Sender<BuildRequest>,
+    answers: &Receiver<KeptFiles>,
+) -> anyhow::Result<()> {
     for (name, source) in contexts {
         let mut messages = Messages { context: name, requests, buffer: Vec::with_capacity(CHUNK) };
         let sent = match source {
-            Source::Folder(held) => folder(held, &mut messages),
+            Source::Folder(held) => folder(held, &mut messages, answers),
             Source::Archive(archive) => match archive.take() {
                 Some(mut archive) => whole(&mut archive, &mut messages),
                 None => bail!("standard input can be read once; build again for another output"),
@@ -51,7 +60,34 @@ fn whole(archive: &mut dyn Read, messages: &mut Messages<'_>) -> anyhow::Result<
     })
 }
 
-fn folder(held: &Held, output: impl Write) -> anyhow::Result<()> {
+fn folder(
+    held: &Held,
+    messages: &mut Messages<'_>,
+    answers: &Receiver<KeptFiles>,
+) -> anyhow::Result<()> {
+    let ignore = ignored(held)?;
+    let mut send = || {
+        let mut list = Vec::new();
+        each(held, &ignore, |entry| {
+            list.push(listed(entry));
+            Ok(())
+        })?;
+        messages.list(&list)?;
+        let kept = Kept::of(list, &answers.recv().map_err(|_| ErrorKind::BrokenPipe)?);
+        let mut packer = Packer::new(&mut *messages);
+        each(held, &ignore, |entry| match kept.has(entry) {
+            true => Ok(()),
+            false => packer.add_entry(&entry.path, entry),
+        })?;
+        packer.finish().map(drop)
+    };
+    send().map_err(|error: io::Error| match error.kind() {
+        ErrorKind::BrokenPipe => error.into(),
+        _ => anyhow!("can't read the folder {}: {error}", held.path.display()),
+    })
+}
+
+fn ignored(held: &Held) -> anyhow::Result<Ignore> {
     let own = || match held.folder.file_of_host(".dockerignore".as_ref()) {
         Ok(Some(file)) => limited(file),
         Ok(None) => Ok(String::new()),
@@ -60,15 +96,15 @@ fn folder(held: &Held, output: impl Write) -> anyhow::Result<()> {
     };
     let text = held.ignore.clone().map_or_else(own, Ok);
     let text = text.with_context(|| format!("can't read {}/.dockerignore", held.path.display()))?;
-    let ignore = Ignore::parse(".dockerignore", &text).map_err(|errors| anyhow!("{errors}"))?;
-    pack(held, &ignore, output).map_err(|error| match error.kind() {
-        ErrorKind::BrokenPipe => error.into(),
-        _ => anyhow!("can't read the folder {}: {error}", held.path.display()),
-    })
+    Ignore::parse(".dockerignore", &text).map_err(|errors| anyhow!("{errors}"))
 }
 
-fn pack(held: &Held, ignore: &Ignore, output: impl Write) -> io::Result<()> {
-    let mut packer = Packer::new(output);
+/// Goes through all that is not ignored, and the folders that it is in.
+fn each(
+    held: &Held,
+    ignore: &Ignore,
+    mut take: impl FnMut(&Entry) -> io::Result<()>,
+) -> io::Result<()> {
     let mut walk = Walk::new(&held.folder);
     // What the rules say of each folder on the way; and those that are left out until something in them is not.
     let mut above: Vec<(Matches, Option<Entry>)> = Vec::new();
@@ -87,14 +123,14 @@ fn pack(held: &Held, ignore: &Ignore, output: impl Write) -> io::Result<()> {
             continue;
         }
         for folder in above.iter_mut().filter_map(|(_, folder)| folder.take()) {
-            packer.add_entry(&folder.path, &folder)?;
+            take(&folder)?;
         }
-        packer.add_entry(&entry.path, &entry).map_err(|error| about(&entry.path, error))?;
+        take(&entry).map_err(|error| about(&entry.path, error))?;
         if is_folder {
             above.push((matches, None));
         }
     }
-    packer.finish().map(drop)
+    Ok(())
 }
 
 fn about(path: &Path, error: io::Error) -> io::Error {
@@ -104,7 +140,7 @@ fn about(path: &Path, error: io::Error) -> io::Error {
     }
 }
 
-/// An archive, written as messages.
+/// A context, written as messages.
 struct Messages<'a> {
     context: &'a str,
     requests: &'a Sender<BuildRequest>,
@@ -115,7 +151,18 @@ impl Messages<'_> {
     fn send(&mut self) -> io::Result<()> {
         let data = std::mem::take(&mut self.buffer).into();
         let archive = ContextArchive { context: self.context.to_owned(), data };
-        let message = BuildRequest { request: Some(Request::Archive(archive)) };
+        self.request(Request::Archive(archive))
+    }
+
+    fn list(&self, files: &[ListedFile]) -> io::Result<()> {
+        files.chunks(LISTED).chain([&[][..]]).try_for_each(|files| {
+            let (context, files) = (self.context.to_owned(), files.to_vec());
+            self.request(Request::List(ContextList { context, files }))
+        })
+    }
+
+    fn request(&self, request: Request) -> io::Result<()> {
+        let message = BuildRequest { request: Some(request) };
         self.requests.blocking_send(message).map_err(|_| ErrorKind::BrokenPipe.into())
     }
 
@@ -159,8 +206,10 @@ mod tests {
         let names = |ignore: Option<&str>| -> Vec<String> {
             let ignore = ignore.map(str::to_owned);
             let held = Held { ignore, ..Held::open(dir.path()).unwrap() };
-            let mut archive = Vec::new();
-            folder(&held, &mut archive).unwrap();
+            let mut packer = Packer::new(Vec::new());
+            each(&held, &ignored(&held).unwrap(), |entry| packer.add_entry(&entry.path, entry))
+                .unwrap();
+            let archive = packer.finish().unwrap();
             let mut archive = tar::Archive::new(&archive[..]);
             let entries = archive.entries().unwrap();
             entries.map(|it| it.unwrap().path().unwrap().display().to_string()).collect()
@@ -183,7 +232,8 @@ mod tests {
             ("image".to_owned(), Source::Image("busybox".to_owned())),
             ("more".to_owned(), archive("two")),
         ]);
-        send(&contexts, &sender).unwrap();
+        let (_, answers) = std::sync::mpsc::channel();
+        send(&contexts, &sender, &answers).unwrap();
         drop(sender);
         let mut sent = Vec::new();
         while let Some(message) = messages.blocking_recv() {
@@ -192,7 +242,7 @@ mod tests {
         }
         let part = |name: &str, data: &str| (name.to_owned(), data.as_bytes().to_vec());
         assert_eq!(sent, [part("", "one"), part("", ""), part("more", "two"), part("more", "")]);
-        let again = send(&contexts, &tokio::sync::mpsc::channel(8).0).unwrap_err();
+        let again = send(&contexts, &tokio::sync::mpsc::channel(8).0, &answers).unwrap_err();
         assert!(again.to_string().contains("can be read once"));
     }
 }

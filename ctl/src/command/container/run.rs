@@ -112,6 +112,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     }
     let change = |config: &mut shoal_proto::v1::ContainerConfig| {
         config.spec.get_or_insert_default().stdin_once &= !detach;
+        [config.unattached_stdout, config.unattached_stderr] = shown.map(|shown| detach || !shown);
         if let Some(size) = terminal::size().filter(|_| tty) {
             config.console_columns = size.columns;
             config.console_rows = size.rows;

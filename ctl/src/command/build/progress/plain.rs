@@ -18,7 +18,9 @@ pub(super) fn lines(
     let (index, output) = match news {
         Progress::Step(step) => steps.update(build, step),
         Progress::Log(log) => steps.log(build, log),
-        Progress::Warning(_) | Progress::Archive(_) | Progress::Done(_) => return Vec::new(),
+        Progress::Warning(_) | Progress::Archive(_) | Progress::Kept(_) | Progress::Done(_) => {
+            return Vec::new();
+        }
     };
     let (number, step) = (index + 1, &steps.all[index]);
     let mut lines = Vec::new();

@@ -47,7 +47,7 @@ pub(super) fn of_buildkit(build: &str, news: &Progress, now: &Timestamp) -> Opti
                 "range": [{"start": place, "end": place}],
             }]})
         }
-        Progress::Archive(_) | Progress::Done(_) => return None,
+        Progress::Archive(_) | Progress::Kept(_) | Progress::Done(_) => return None,
     })
 }
 
