@@ -3,17 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::Shutdown;
-use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
-use std::{io, thread};
 
 use serde_json::Value;
 
-use crate::{Host, binary, busybox_root, for_containers, hello_tar, until};
+use crate::{Host, Relay, binary, busybox_root, for_containers, hello_tar, until};
 
 /// Agents that have imported an image, by its name: their sockets.
 static IMPORTED: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
@@ -78,23 +75,8 @@ impl Agent {
 
     /// Where people reach it from elsewhere, as by a socket that ssh forwards: it sees none of their files.
     #[must_use]
-    pub fn from_afar(&self) -> String {
-        let (near, far) = (self.dir().join("afar.sock"), self.socket());
-        let listener = UnixListener::bind(&near).unwrap();
-        thread::spawn(move || {
-            for client in listener.incoming().map_while(Result::ok) {
-                let server = UnixStream::connect(&far).unwrap();
-                let pairs =
-                    [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)];
-                for (mut from, mut to) in pairs {
-                    thread::spawn(move || {
-                        let _ = io::copy(&mut from, &mut to);
-                        let _ = to.shutdown(Shutdown::Both);
-                    });
-                }
-            }
-        });
-        format!("unix://{}", near.display())
+    pub fn from_afar(&self) -> Relay {
+        Relay::start(&self.dir().join("afar.sock"), self.socket())
     }
 
     fn log_path(&self) -> PathBuf {

@@ -14,6 +14,7 @@ mod managers;
 pub mod measure;
 pub mod mesh;
 mod registry;
+mod relay;
 pub mod sim;
 mod wait;
 pub mod writer;
@@ -23,6 +24,7 @@ pub use busybox::busybox_root;
 pub use host::{Host, Switch};
 pub use managers::{Listed, Managers};
 pub use registry::Registry;
+pub use relay::Relay;
 pub use wait::{patience, until};
 
 use std::path::PathBuf;

@@ -4,12 +4,9 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::Shutdown;
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildSecret, BuildSpec, BuildSsh};
@@ -157,14 +154,12 @@ fn from_afar_only_what_has_changed_is_sent() {
     }
     let age = || shop.context().join("gone/file").metadata().unwrap().modified().unwrap().elapsed();
     until("a change would show", || age().unwrap().as_secs(), |seconds| *seconds > 3);
-    let socket = shop.agent.dir().join("far.sock");
-    let sent = relay(&socket, shop.agent.socket());
+    let (far, context) = (shop.agent.from_afar(), shop.context().display().to_string());
     let build = || {
         let mut ctl = Command::new(shoal_tests::binary("ctl"));
-        ctl.arg(format!("--host=unix://{}", socket.display())).args(["build", "-q", "-t", "app"]);
-        let built = ctl.arg(shop.context()).output().unwrap();
-        assert!(built.status.success(), "{built:?}");
-        sent.swap(0, Ordering::Relaxed)
+        let built = ctl.args(["--host", &far.address, "build", "-t", "app", &context]).output();
+        assert!(built.as_ref().unwrap().status.success(), "{built:?}");
+        far.take_sent()
     };
     assert!(build() > 1 << 20);
     shop.write("deep/changed", "new\n");
@@ -174,30 +169,6 @@ fn from_afar_only_what_has_changed_is_sent() {
     assert_eq!(seen, "Dockerfile\ndeep\nnew\n1048576\n");
     shop.agent.must(&["build", "prune", "-af"]);
     assert!(build() > 1 << 20);
-}
-
-/// Passes connections on, as ssh does with a socket. Returns the count of bytes that go to the agent.
-fn relay(socket: &Path, agent: PathBuf) -> Arc<AtomicUsize> {
-    let (listener, sent) = (UnixListener::bind(socket).unwrap(), Arc::<AtomicUsize>::default());
-    let pass = |mut from: UnixStream, mut to: UnixStream, count: Arc<AtomicUsize>| {
-        std::thread::spawn(move || {
-            let mut piece = vec![0; 64 << 10];
-            while let Ok(length @ 1..) = from.read(&mut piece) {
-                count.fetch_add(length, Ordering::Relaxed);
-                let _ = to.write_all(&piece[..length]);
-            }
-            let _ = to.shutdown(Shutdown::Both);
-        });
-    };
-    let count = Arc::clone(&sent);
-    std::thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let agent = UnixStream::connect(&agent).unwrap();
-            pass(client.try_clone().unwrap(), agent.try_clone().unwrap(), Arc::clone(&count));
-            pass(agent, client, Arc::default());
-        }
-    });
-    sent
 }
 
 #[test]

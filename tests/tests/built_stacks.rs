@@ -80,7 +80,7 @@ fn a_folder_an_archive_and_a_lone_dockerfile_are_built() {
     );
 
     // An agent that can't see the folder is sent what it may see of it: who it talks to here is another process.
-    let far = agent.from_afar();
+    let far = agent.from_afar().address;
     agent.must(&["--host", &far, "build", "-t", "far", "--build-arg", "VERSION=2", at]);
     assert_eq!(agent.must(&["run", "--rm", "far"]), "a\n2\n");
 

@@ -195,7 +195,7 @@ fn archives_are_sent_to_an_agent_that_does_not_see_them() {
         return;
     }
     let agent = Agent::start();
-    let socket = agent.from_afar();
+    let socket = agent.from_afar().address;
     let (archive, saved) = (hello_tar(), agent.dir().join("saved.tar"));
     let (archive, saved) = (archive.to_str().unwrap(), saved.to_str().unwrap());
     for from in [&["-H", &socket][..], &[]] {

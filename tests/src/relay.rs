@@ -1,0 +1,49 @@
+//! A socket whose connections are passed on to another, as ssh does it.
+
+use std::io::{Read, Write};
+use std::net::Shutdown;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+
+pub struct Relay {
+    /// For `--host`.
+    pub address: String,
+    sent: Arc<AtomicUsize>,
+}
+
+impl Relay {
+    pub(crate) fn start(near: &Path, far: PathBuf) -> Self {
+        let (listener, sent) = (UnixListener::bind(near).unwrap(), Arc::default());
+        let count = Arc::clone(&sent);
+        thread::spawn(move || {
+            for client in listener.incoming().map_while(Result::ok) {
+                let server = UnixStream::connect(&far).unwrap();
+                pass(client.try_clone().unwrap(), server.try_clone().unwrap(), Arc::clone(&count));
+                pass(server, client, Arc::default());
+            }
+        });
+        Self { address: format!("unix://{}", near.display()), sent }
+    }
+
+    /// Bytes that clients have sent since this was asked last.
+    #[must_use]
+    pub fn take_sent(&self) -> usize {
+        self.sent.swap(0, Ordering::Relaxed)
+    }
+}
+
+fn pass(mut from: UnixStream, mut to: UnixStream, count: Arc<AtomicUsize>) {
+    thread::spawn(move || {
+        let mut piece = vec![0; 64 << 10];
+        while let Ok(length @ 1..) = from.read(&mut piece) {
+            count.fetch_add(length, Ordering::Relaxed);
+            if to.write_all(&piece[..length]).is_err() {
+                break;
+            }
+        }
+        let _ = to.shutdown(Shutdown::Both);
+    });
+}
