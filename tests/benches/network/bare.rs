@@ -34,9 +34,18 @@ impl Bare {
         bare
     }
 
+    /// The same with connections tracked, which is the least that every address of a service and every NAT needs.
+    pub(crate) fn tracked() -> Self {
+        let bare = Self::start();
+        let rule = "table ip tracked { chain forward { type filter hook forward priority 0; ct state established accept; }; }";
+        bare.hosts.iter().for_each(|host| must(host.command("nft").arg(rule)));
+        bare
+    }
+
     /// A namespace behind a host, 10.77.NUMBER.2; the host is its gateway, 10.77.NUMBER.1.
     fn add(&mut self, host: usize, name: &str, number: u8) {
-        let full = format!("shoal-{}-bare-{name}", std::process::id());
+        let full =
+            format!("{}-bare-{name}", self.hosts[host].namespace().file_name().unwrap().display());
         must(Command::new("ip").args(["netns", "add", &full]));
         self.names.push(full.clone());
         let outer = format!("veth-{name}");

@@ -9,12 +9,13 @@ use crate::shoal::Shoal;
 use crate::stream;
 
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, bare: &Bare, docker: Option<&Docker>) {
+    let tracked = Bare::tracked();
     let docker_near = docker.map(Docker::near);
-    compare(report, "one host", &shoal.near(), bare.near(), docker_near);
+    compare(report, "one host", &shoal.near(), [bare.near(), tracked.near()], docker_near);
     let docker_far = docker.and_then(|docker| {
         docker.far().inspect_err(|reason| println!("docker's overlay is left out: {reason}")).ok()
     });
-    compare(report, "two hosts", &shoal.far(), bare.far(), docker_far);
+    compare(report, "two hosts", &shoal.far(), [bare.far(), tracked.far()], docker_far);
 }
 
 #[derive(Default)]
@@ -33,10 +34,22 @@ impl Figures {
     }
 }
 
-fn compare(report: &mut Report, place: &str, shoal: &Pair, bare: Pair, docker: Option<Pair>) {
+fn compare(
+    report: &mut Report,
+    place: &str,
+    shoal: &Pair,
+    [bare, tracked]: [Pair; 2],
+    docker: Option<Pair>,
+) {
     assert!(shoal.is_joined() && bare.is_joined(), "they don't reach each other: {place}");
-    let peers: Vec<(&str, Pair)> =
-        [Some(("bare", bare)), docker.map(|pair| ("docker", pair))].into_iter().flatten().collect();
+    let peers: Vec<(&str, Pair)> = [
+        Some(("bare", bare)),
+        Some(("bare, tracked", tracked)),
+        docker.map(|pair| ("docker", pair)),
+    ]
+    .into_iter()
+    .flatten()
+    .collect();
     let mut own = Figures::default();
     let mut theirs: Vec<Figures> = peers.iter().map(|_| Figures::default()).collect();
     for _ in 0..report.runs {
