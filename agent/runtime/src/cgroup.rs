@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 
 use oci_spec::runtime::LinuxResources;
 
+pub(crate) use tree::kill;
+
 use crate::error::RuntimeError;
 pub use usage::{DeviceUsage, Usage};
 
@@ -312,17 +314,7 @@ impl Group {
 
     /// Kills all that runs in the group, also what is paused.
     pub(crate) fn kill(&self) -> io::Result<()> {
-        let v2 = self.v2().map(|path| path.join("cgroup.kill")).filter(|file| file.exists());
-        match v2 {
-            Some(file) => fs::write(file, "1")?,
-            None => self.paths.iter().try_for_each(|(_, path)| tree::kill_all(path))?,
-        }
-        for (hierarchy, path) in &self.paths {
-            if hierarchy.controllers.iter().any(|name| name == "freezer") {
-                tree::thaw_all(path);
-            }
-        }
-        Ok(())
+        kill(&self.paths.iter().map(|(_, path)| &**path).collect::<Vec<_>>())
     }
 
     pub(crate) fn processes(&self) -> Vec<nix::unistd::Pid> {

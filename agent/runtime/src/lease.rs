@@ -1,5 +1,5 @@
 //! Leases: a container may run until a time that whoever wants it has to put off again and again.
-//! The shim keeps the time, so that it is kept when the agent has died too.
+//! A process beside its shim keeps the time, so that it is kept when the agent has died too.
 
 use std::time::Duration;
 

@@ -271,20 +271,22 @@ impl Runtime {
         Files::of(first).filter(|_| pid() == Some(first))
     }
 
-    /// Kills everything in the container: its first process takes the whole pid namespace along,
-    /// and what is in its cgroup from elsewhere is killed there. A shim that hangs would tell nobody of the
+    /// Kills everything in the container: all that is in its cgroup, and its first process wherever that is,
+    /// which takes the whole pid namespace along. A shim that hangs would tell nobody of the
     /// end, and is killed too.
     ///
     /// # Errors
     /// A process that can't be killed.
     pub fn kill_all(&self, id: &str) -> Result<(), RuntimeError> {
+        self.check_exists(id)?;
+        // First: one of them may be what the shim waits for.
+        let killed = self.group(id).kill().map_err(RuntimeError::io("kill", &self.dir(id)));
         let number = [libc::SIGKILL as u8];
         let hangs = match self.request_within(id, Request::Signal, &number, Some(KILL_PATIENCE)) {
             Ok(_) => false,
             Err(RuntimeError::Shim { source, .. }) => is_late(&source),
             Err(error) => return Err(error),
         };
-        let killed = self.group(id).kill().map_err(RuntimeError::io("kill", &self.dir(id)));
         if hangs {
             self.end_shim(id);
         }

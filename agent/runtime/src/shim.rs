@@ -6,6 +6,7 @@
 
 mod client;
 mod exec;
+mod keeper;
 mod relay;
 mod report;
 mod server;
@@ -26,10 +27,10 @@ use nix::unistd::pipe2;
 use crate::exit::ExitStatus;
 use crate::init;
 use crate::layer::{self, Mounted};
-use crate::lease::uptime;
 use crate::log::sink::Sink;
 use crate::protocol;
 use crate::sys::{self, End, Forked, Process, Successor};
+use keeper::Keeper;
 use relay::{Relay, Streams, Token};
 use server::Asking;
 pub(crate) use settings::{Settings, StreamSettings};
@@ -107,8 +108,8 @@ struct Shim<'a> {
     asking: Vec<Asking>,
     /// Connections that wait for the exit.
     waiting: Vec<UnixStream>,
-    /// Since the host's start: then the container is killed.
-    lease: Option<Duration>,
+    /// Of its lease, once it has one.
+    keeper: Option<Keeper>,
     /// Nobody else mounts what the container writes to.
     _layer: Mounted,
 }
@@ -176,7 +177,7 @@ impl<'a> Shim<'a> {
             started: None,
             asking: Vec::new(),
             waiting: Vec::new(),
-            lease: None,
+            keeper: None,
             _layer: layer,
         };
         match shim.finish_create() {
@@ -253,11 +254,6 @@ impl<'a> Shim<'a> {
         sys::trim_heap();
         loop {
             let ready = self.wait_for_events();
-            if self.lease.is_some_and(|until| until <= uptime()) {
-                self.lease = None;
-                // Its end comes as a signal, like any other.
-                let _ = self.init.signal(libc::SIGKILL);
-            }
             let has = |wanted| ready.iter().any(|(token, _)| *token == wanted);
             self.relay.handle(&ready);
             self.hear(&ready);
@@ -277,15 +273,7 @@ impl<'a> Shim<'a> {
         let mut fds = vec![PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
         let mut tokens = vec![Token::Signals];
         self.register(&mut fds, &mut tokens);
-        let mut patience = self.relay.register(&mut fds, &mut tokens);
-        if let Some(until) = self.lease {
-            let left = until.saturating_sub(uptime()) + Duration::from_millis(1);
-            let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-            // as_millis panics on a timeout that is none.
-            if patience.is_none() || patience.as_millis() > left.as_millis() {
-                patience = left;
-            }
-        }
+        let patience = self.relay.register(&mut fds, &mut tokens);
         wait_for(&mut fds, &tokens, patience)
     }
 
@@ -301,6 +289,7 @@ impl<'a> Shim<'a> {
 
     /// Records the exit, tells who waits, and ends.
     fn finish(mut self, end: End) {
+        drop(self.keeper.take());
         let exit = exit_status(end, oom_kills(&self.settings.oom_file) > 0);
         let record = exit.encode();
         // Read by agents that come later. Without space for it the exit code is lost to them, and

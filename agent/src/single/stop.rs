@@ -98,10 +98,9 @@ impl Singles {
             return Ok(());
         }
         let (runtime, id) = (self.node().runtime.clone(), single.id.clone());
-        let sent = blocking(move || {
-            runtime.signal(&id, number)?;
-            let frozen = number == Signal::SIGKILL as i32 && runtime.is_paused(&id);
-            if frozen { runtime.pause(&id, false) } else { Ok(()) }
+        let sent = blocking(move || match number == Signal::SIGKILL as i32 {
+            true => runtime.kill_all(&id),
+            false => runtime.signal(&id, number),
         });
         sent.await.map_err(|error| SingleError::Failed(error.to_string()))?;
         self.note(single, "kill", &[("signal", number.to_string())]);

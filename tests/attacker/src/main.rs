@@ -3,6 +3,7 @@
 
 #![allow(clippy::print_stdout)] // the suite reads it
 
+mod deaf;
 mod hunt;
 mod swap;
 mod wrap;
@@ -14,7 +15,7 @@ use std::process::ExitCode;
 
 const USAGE: &str = "attacker read FILE | write FILE | reach FILE... | swap A B TIMES | \
                      replace FOLDER TARGET TIMES | close FILE | descriptors FLAG | writable | \
-                     datagram ADDRESS | wrapped NODE ADDRESS";
+                     datagram ADDRESS | wrapped NODE ADDRESS | deaf | hold";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -31,6 +32,8 @@ fn main() -> ExitCode {
         ["replace", folder, target, times] => swap::replace(folder, target, number(times)),
         ["descriptors", flag] => hunt::descriptors(flag),
         ["close", file] => close(file),
+        ["deaf"] => deaf::become_deaf(),
+        ["hold"] => deaf::hold(),
         ["writable"] => hunt::program(),
         ["datagram", victim] => wrap::plain(victim),
         ["wrapped", node, victim] => wrap::wrapped(node, victim),

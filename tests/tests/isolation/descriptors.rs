@@ -113,3 +113,13 @@ fn the_program_that_starts_containers_can_not_be_written_by_one() {
     }
     lab.judge();
 }
+
+#[test]
+fn a_first_process_that_no_signal_ends_is_killed_with_all_others() {
+    let Some(lab) = Lab::open() else { return };
+    lab.agent.must(&["run", "-d", "--name", "deaf", &lab.plain(), "attacker", "deaf"]);
+    let state = || lab.agent.must(&["exec", "deaf", "cat", "/proc/1/stat"]);
+    shoal_tests::until("it sleeps on the lock", state, |state| state.contains(") D "));
+    lab.agent.must(&["kill", "deaf"]);
+    shoal_tests::until("it has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
+}

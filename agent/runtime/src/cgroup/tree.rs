@@ -41,8 +41,26 @@ pub(super) fn processes(path: &Path) -> Vec<Pid> {
         .collect()
 }
 
+/// Kills all that runs in a container's groups, one for each hierarchy; also what is paused.
+pub(crate) fn kill(paths: &[&Path]) -> io::Result<()> {
+    let having = |name: &str| paths.iter().map(|path| path.join(name)).find(|file| file.exists());
+    let freezer = having("freezer.state");
+    let killed = match having("cgroup.kill") {
+        Some(file) => fs::write(file, "1"),
+        None => {
+            // Else one that forks all the time is another by the time that he is found.
+            let _ = freezer.as_ref().map(|state| fs::write(state, "FROZEN"));
+            paths.iter().try_for_each(|path| kill_all(path))
+        }
+    };
+    if let Some(group) = freezer.as_deref().and_then(Path::parent) {
+        thaw_all(group);
+    }
+    killed
+}
+
 /// Lets what is frozen go on in a v1 hierarchy: it can't even die there.
-pub(super) fn thaw_all(path: &Path) {
+fn thaw_all(path: &Path) {
     for group in groups(path) {
         // It may have gone just now.
         let _ = fs::write(group.join("freezer.state"), "THAWED");

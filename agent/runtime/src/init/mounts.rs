@@ -219,6 +219,10 @@ fn attach(
     nesting.add(entry.destination(), tree)?;
     let propagation = options.propagation.unwrap_or(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
     mount(NONE, &by_fd(tree), NONE, propagation, NONE)?;
+    // Without MS_REC those below it stay as they are on the host.
+    let is_apart =
+        propagation.contains(MsFlags::MS_REC) && !propagation.contains(MsFlags::MS_SHARED);
+    nesting.has_shared |= !is_apart;
     let restrictions = options.flags - MsFlags::MS_BIND - MsFlags::MS_REC;
     if !restrictions.is_empty() {
         let is_recursive = options.flags.contains(MsFlags::MS_REC) && !options.top_alone;
@@ -369,6 +373,9 @@ fn place(root: &Root, nesting: &mut Nesting, path: &Path, is_file: bool) -> io::
         Some((outer, rest)) => open_target(&outer, &rest, is_file)?,
         None => open_target(root, path, is_file)?,
     };
+    if nesting.has_shared {
+        propagation::check_place(target.as_fd())?;
+    }
     nesting.cover(root, &target)?;
     Ok(target)
 }

@@ -15,7 +15,11 @@ type Identity = (u64, u64);
 
 /// What of the host's has been mounted below a root so far, by the paths that were asked for.
 #[derive(Default)]
-pub(crate) struct Nesting(Vec<Outer>);
+pub(crate) struct Nesting {
+    outers: Vec<Outer>,
+    /// What is mounted in one of them goes to the host as well.
+    pub(super) has_shared: bool,
+}
 
 struct Outer {
     path: PathBuf,
@@ -30,8 +34,8 @@ impl Nesting {
     /// The path of a mount that it is to be in leads elsewhere by now.
     pub(super) fn prepare(&mut self, root: &Root, path: &Path) -> io::Result<()> {
         // These are hidden from now on, as it was asked for.
-        self.0.retain(|earlier| !earlier.path.starts_with(path));
-        for outer in self.0.iter().filter(|outer| path.starts_with(&outer.path)) {
+        self.outers.retain(|earlier| !earlier.path.starts_with(path));
+        for outer in self.outers.iter().filter(|outer| path.starts_with(&outer.path)) {
             let found = root.open(&outer.path, OFlags::PATH).and_then(identity);
             if found.ok() != Some(outer.identity) {
                 return Err(io::Error::other(format!(
@@ -47,7 +51,7 @@ impl Nesting {
     /// have changed since. None where there is no such mount, or a link in it that means the container's root.
     pub(super) fn within(&self, root: &Root, path: &Path) -> io::Result<Option<(Root, PathBuf)>> {
         let around = self
-            .0
+            .outers
             .iter()
             .rev()
             .find_map(|outer| Some((outer, path.strip_prefix(&outer.path).ok()?)));
@@ -66,7 +70,7 @@ impl Nesting {
     /// It is the root itself: the command would not see what is mounted there, and an exec nothing but.
     pub(super) fn cover(&mut self, root: &Root, target: impl AsFd) -> io::Result<()> {
         let target = identity(target)?;
-        self.0.retain(|outer| outer.identity != target);
+        self.outers.retain(|outer| outer.identity != target);
         match target == identity(root)? {
             true => Err(io::Error::other("by the image's links that is the root itself")),
             false => Ok(()),
@@ -75,7 +79,7 @@ impl Nesting {
 
     /// Notes a tree that has been attached at a path.
     pub(super) fn add(&mut self, path: &Path, tree: &OwnedFd) -> io::Result<()> {
-        self.0.push(Outer {
+        self.outers.push(Outer {
             path: path.to_owned(),
             identity: identity(tree)?,
             tree: tree.try_clone()?,

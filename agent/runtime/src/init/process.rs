@@ -360,7 +360,7 @@ impl Prepared {
                     .write_all(format!("changeprofile {}", self.apparmor).as_bytes())
                     .map_err(confine)?;
             }
-            super::reaper::fork_command();
+            super::reaper::fork_command(crossing.is_some());
         }
         sys::reset_signals();
         match nix::unistd::execve(&program, &args, &env) {

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -36,18 +36,38 @@ pub(super) fn check(source: &Path, wanted: MsFlags) -> io::Result<()> {
         return Ok(());
     };
     let opened = File::options().read(true).custom_flags(libc::O_PATH).open(source)?;
-    let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd()))?;
-    let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:")).unwrap_or_default().trim();
-    let mounts = fs::read("/proc/self/mountinfo")?;
-    let mounts = String::from_utf8_lossy(&mounts);
-    let own = mounts.lines().find(|line| line.split(' ').next() == Some(id)).unwrap_or_default();
-    // Optional fields, from the seventh to a lone hyphen (proc_pid_mountinfo(5)).
-    let mut optional = own.split(' ').skip(6).take_while(|field| *field != "-");
-    if optional.any(|field| fields.iter().any(|kind| field.starts_with(kind))) {
+    let own = mount_of(opened.as_fd())?;
+    if has_field(&own, fields) {
         return Ok(());
     }
     let point = own.split(' ').nth(4).unwrap_or("/");
     Err(io::Error::other(format!(
         "it is on {point}, which is not {lack}; try `mount --make-rshared {point}` on the host"
     )))
+}
+
+/// Refuses a place on a shared mount: what is mounted there would be on the host too, and stay there.
+pub(super) fn check_place(place: BorrowedFd<'_>) -> io::Result<()> {
+    match has_field(&mount_of(place)?, &["shared:"]) {
+        true => Err(io::Error::other(
+            "that is within a shared mount, and would be mounted on the host too; mount that one with rslave",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// The line of proc_pid_mountinfo(5) about the mount that something is on.
+fn mount_of(opened: BorrowedFd<'_>) -> io::Result<String> {
+    let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd()))?;
+    let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:")).unwrap_or_default().trim();
+    let mounts = fs::read("/proc/self/mountinfo")?;
+    let mounts = String::from_utf8_lossy(&mounts);
+    let own = mounts.lines().find(|line| line.split(' ').next() == Some(id));
+    Ok(own.unwrap_or_default().to_owned())
+}
+
+/// Among its optional ones, from the seventh to a lone hyphen.
+fn has_field(mount: &str, beginnings: &[&str]) -> bool {
+    let mut optional = mount.split(' ').skip(6).take_while(|field| *field != "-");
+    optional.any(|field| beginnings.iter().any(|kind| field.starts_with(kind)))
 }

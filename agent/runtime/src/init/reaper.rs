@@ -6,12 +6,13 @@ use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 use crate::sys::{self, Forked};
 
 /// Returns in a child, which goes on to exec; the caller's process stays as its init and ends
-/// with it. When no child can be made, the caller goes on itself.
-pub(super) fn fork_command() {
+/// with it. When no child can be made, the caller goes on itself. `is_visitor`: it is among another container's
+/// processes, whose rights are not known here.
+pub(super) fn fork_command(is_visitor: bool) {
     let Ok(Forked::Parent(command)) = sys::fork() else { return };
     // Its own copies of the pipes to the shim must close, or the shim never hears of the exec. It
     // has its last identity, and is the container's to look at, as /proc/1/fd/1.
-    let is_open = libc::c_ulong::from(!gives_libraries_away());
+    let is_open = libc::c_ulong::from(!is_visitor && !gives_libraries_away());
     if sys::close_from(3).and_then(|()| sys::prctl(libc::PR_SET_DUMPABLE, is_open)).is_err() {
         sys::exit_now(1);
     }

@@ -5,6 +5,9 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
+use std::time::{Duration, Instant};
+
+use rustix::thread::CapabilitySet;
 
 use super::{Runtime, is_plain, parent_file};
 use crate::apparmor;
@@ -17,6 +20,9 @@ use crate::request::{
 };
 use crate::seccomp::{self, Program};
 use crate::shim::{Settings, StreamSettings};
+
+/// For a container that is just starting, whose processes another is to be among.
+const START_PATIENCE: Duration = Duration::from_secs(5);
 
 impl Runtime {
     /// Sets a container up to the point where only the word to start is missing. Its network
@@ -100,7 +106,11 @@ impl Runtime {
             pid_namespace: match pid {
                 Namespace::Private => PathBuf::new(),
                 Namespace::Host => PathBuf::from("/"),
-                Namespace::Of(other) => self.hold(held, other, "pid")?,
+                Namespace::Of(other) => {
+                    check_visitor(request.capabilities)?;
+                    self.wait_for_start(other)?;
+                    self.hold(held, other, "pid")?
+                }
             },
             namespaces: own.fold(libc::CLONE_NEWNS as u64, |set, (_, flag)| set | *flag as u64),
             oom_file: group.oom_file().unwrap_or_default(),
@@ -109,6 +119,16 @@ impl Runtime {
             tasks: group.tasks_files(),
             ids: request.namespaces.user,
         })
+    }
+
+    /// Both may have been started at the same time.
+    fn wait_for_start(&self, id: &str) -> Result<(), RuntimeError> {
+        let deadline = Instant::now() + START_PATIENCE;
+        while matches!(self.state(id)?, ContainerState::Created { .. }) && Instant::now() < deadline
+        {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
     }
 
     /// Opens a namespace of another container's; returns where the new one finds it.
@@ -134,15 +154,14 @@ impl Runtime {
 
     fn namespace(&self, id: &str, kind: &str) -> Result<NamespaceFile, RuntimeError> {
         let init = || match self.state(id)? {
-            ContainerState::Created { pid } => Ok((pid, true)),
+            // Its first process still has all of the host's rights, for whoever sees it and may trace it.
+            ContainerState::Created { pid } if kind != "pid" => Ok((pid, true)),
             ContainerState::Running { pid, .. } => Ok((pid, false)),
-            ContainerState::Exited(_) | ContainerState::Dead => {
+            ContainerState::Created { .. } | ContainerState::Exited(_) | ContainerState::Dead => {
                 Err(RuntimeError::State { id: id.to_owned(), state: "not running" })
             }
         };
         let (pid, is_being_made) = init()?;
-        // Who sets it up may be outside of the pid namespace in which the command will be.
-        let kind = if is_being_made && kind == "pid" { "pid_for_children" } else { kind };
         let path = PathBuf::from(format!("/proc/{pid}/ns/{kind}"));
         let opened = fs::File::open(&path).map_err(RuntimeError::io("open", &path));
         // Still the same: what was opened is its.
@@ -215,6 +234,20 @@ impl Runtime {
         let program = seccomp::default_program(capabilities)?;
         filters.push((capabilities, program.clone()));
         Ok(program)
+    }
+}
+
+/// The other container's init may be this program, with the host's libraries mapped; /proc/PID/map_files opens those for
+/// writing to who may checkpoint (CVE-2019-5736). Who may also trace, or administer, has the host anyway.
+fn check_visitor(capabilities: u64) -> Result<(), RuntimeError> {
+    let rights = CapabilitySet::from_bits_retain(capabilities);
+    let has_host = rights.intersects(CapabilitySet::SYS_ADMIN | CapabilitySet::SYS_PTRACE);
+    match rights.contains(CapabilitySet::CHECKPOINT_RESTORE) && !has_host {
+        true => Err(RuntimeError::Invalid(
+            "CHECKPOINT_RESTORE among another container's processes would open the host's libraries; leave one of both out"
+                .to_owned(),
+        )),
+        false => Ok(()),
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use nix::poll::{PollFd, PollFlags};
 
 use super::client::Client;
+use super::keeper::Keeper;
 use super::relay::Token;
 use super::report::{self, is_readable, read_until};
 use super::{Shim, exec, nanos};
@@ -156,7 +157,12 @@ impl Shim<'_> {
         let Some(millis) = payload.first_chunk::<8>() else {
             return Err((protocol::FAILED, "a lease without a time".to_owned()));
         };
-        self.lease = Some(Duration::from_millis(u64::from_le_bytes(*millis)));
+        // Somebody may have killed the one before.
+        if self.keeper.as_mut().is_none_or(|keeper| keeper.set(millis).is_err()) {
+            let failed = |error| (protocol::FAILED, format!("nobody keeps its lease: {error}"));
+            let keeper = Keeper::start(self.settings).map_err(failed)?;
+            self.keeper.insert(keeper).set(millis).map_err(failed)?;
+        }
         Ok(String::new())
     }
 

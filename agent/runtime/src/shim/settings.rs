@@ -104,7 +104,7 @@ impl Settings {
             self.log.clone().into(),
             self.log_size.to_string().into(),
             self.log_files.to_string().into(),
-            self.journal.clone().into(),
+            self.journal.replace('\0', " ").into(),
             self.streams.to_arg().into(),
             self.pid_namespace.clone().into(),
             self.namespaces.to_string().into(),

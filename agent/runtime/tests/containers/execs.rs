@@ -263,3 +263,23 @@ pub(super) fn a_container_among_anothers_processes_is_whole(fixture: &Fixture) {
         let _ = fs::remove_file(fixture.log("box"));
     }
 }
+
+/// Until its command begins, a container's first process has all rights; its `--init` has the host's libraries for good.
+pub(super) fn nobody_comes_among_processes_that_have_the_hosts_rights_or_files(fixture: &Fixture) {
+    let mut first = fixture.request("first", &["sleep", "1000"], |_| {});
+    first.init = true;
+    fixture.runtime.create("first", first).unwrap();
+    let visit = |right: &str| {
+        let mut request = fixture.request("box", &["true"], |_| {});
+        request.namespaces.pid = Namespace::Of("first".to_owned());
+        request.capabilities = shoal_runtime::capability::set(&[right.to_owned()], &[]).unwrap();
+        fixture.runtime.create("box", request).map(drop).map_err(|error| error.to_string())
+    };
+    assert_eq!(visit("SYS_PTRACE").unwrap_err(), "container first is not running");
+    fixture.runtime.start("first").unwrap();
+    assert!(visit("CHECKPOINT_RESTORE").unwrap_err().contains("the host's libraries"));
+    visit("SYS_PTRACE").unwrap();
+    for id in ["box", "first"] {
+        fixture.runtime.delete(id).unwrap();
+    }
+}

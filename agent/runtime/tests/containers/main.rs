@@ -234,6 +234,10 @@ const TESTS: &[(&str, Test)] = &[
         "execs::a_container_among_anothers_processes_is_whole",
         execs::a_container_among_anothers_processes_is_whole,
     ),
+    (
+        "execs::nobody_comes_among_processes_that_have_the_hosts_rights_or_files",
+        execs::nobody_comes_among_processes_that_have_the_hosts_rights_or_files,
+    ),
     ("every_failing_step_leaves_nothing", failures::every_failing_step_leaves_nothing),
 ];
 
@@ -438,10 +442,29 @@ fn a_lease_that_is_not_renewed_ends_its_container(fixture: &Fixture) {
     fixture.runtime.start("leased").unwrap();
     // Put off in time, it goes on; nobody has to be there when it runs out.
     lease(60_000);
-    let until = lease(500);
+    let end = lease(500);
     let exit = fixture.wait("leased");
     assert_eq!(exit.signal, Some(Signal::SIGKILL as i32));
-    assert!(shoal_runtime::uptime() >= until, "it ended too early");
+    assert!(shoal_runtime::uptime() >= end, "it ended too early");
+    fixture.runtime.delete("leased").unwrap();
+
+    // Also all that is outside its pid namespace, and when its shim hangs.
+    let mut request = fixture.request("leased", &["sh", "-c", "sleep 1000 & sleep 1000"], |_| {});
+    request.namespaces.pid = Namespace::Host;
+    fixture.start("leased", request);
+    lease(60_000);
+    let ContainerState::Running { pid, .. } = fixture.runtime.state("leased").unwrap() else {
+        panic!("it runs");
+    };
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let shim = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
+    let shim = nix::unistd::Pid::from_raw(shim.parse().unwrap());
+    lease(500);
+    // It may have ended by now, on a busy host.
+    let _ = nix::sys::signal::kill(shim, Signal::SIGSTOP);
+    until("nothing of it runs", || fixture.runtime.processes("leased").is_empty());
+    let _ = nix::sys::signal::kill(shim, Signal::SIGCONT);
+    assert_eq!(fixture.wait("leased").signal, Some(Signal::SIGKILL as i32));
     fixture.runtime.delete("leased").unwrap();
 }
 

@@ -255,7 +255,16 @@ pub(super) fn mounts_propagate_as_asked(fixture: &Fixture) {
     for id in ["rprivate", "rslave", "rshared"] {
         fixture.runtime.delete(id).unwrap();
     }
+    // As an image's VOLUME is, or a secret.
+    let nested = fixture.request("nested", &["true"], |options: &mut ContainerOptions| {
+        let outer = spec::mount("bind", &shared, Path::new("/data"), &["rbind", "ro", "rshared"]);
+        let inner = spec::mount("tmpfs", Path::new("tmpfs"), Path::new("/data/later"), &[]);
+        options.mounts = vec![outer.unwrap(), inner.unwrap()];
+    });
+    let refused = fixture.runtime.create("nested", nested).map(drop);
+    let is_covered = !shared.join("later/mark").exists();
     umount2(&shared, MntFlags::MNT_DETACH).unwrap();
+    assert!(!is_covered && refused.unwrap_err().to_string().contains("within a shared mount"));
     assert_eq!(seen, [false, true, true], "the host's mounts");
     assert_eq!((slaves, peers), (0, 0));
     assert_eq!(found, ["shared"], "the containers' mounts");

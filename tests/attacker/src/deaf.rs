@@ -1,0 +1,26 @@
+//! A process that no signal ends: it sleeps on the lock of a pipe, which another holds while it waits in splice(2).
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::process::Command;
+use std::time::Duration;
+
+use rustix::pipe::{SpliceFlags, pipe, splice};
+
+/// Never returns, unless the other one is killed.
+pub(crate) fn become_deaf() -> io::Result<()> {
+    let (read, write) = pipe()?;
+    rustix::fs::fcntl_setfl(&read, rustix::fs::OFlags::NONBLOCK)?;
+    let mut holder = Command::new("attacker").arg("hold").stdout(write).spawn()?;
+    while rustix::io::read(&read, &mut [0; 1]).is_err() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    holder.wait().map(drop)
+}
+
+/// Holds the lock of its standard output.
+pub(crate) fn hold() -> io::Result<()> {
+    let (silent, _other) = UnixStream::pair()?;
+    splice(&silent, None, io::stdout(), None, 1, SpliceFlags::empty())?;
+    Ok(())
+}
