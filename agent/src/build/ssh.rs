@@ -2,6 +2,9 @@
 //!
 //! A command gets a socket of its own, and what comes there is passed on. Theirs can't be mounted: it may be in another
 //! mount namespace, of which the kernel takes none; and an ssh agent talks to its own user and to root alone.
+//!
+//! Each socket has a thread of its own. A command can send descriptors along, which are closed for whoever reads; and to
+//! close a pipe waits for its lock, for as long as the command holds that.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -12,6 +15,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::OFlag;
 use tokio::io::copy_bidirectional;
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 /// Connections of one command at the same time: each takes files that the whole node needs.
@@ -19,7 +23,7 @@ const MOST: usize = 32;
 
 /// Sockets that lead to others, as long as this is there.
 #[derive(Default)]
-pub(super) struct Relays(JoinSet<()>);
+pub(super) struct Relays(Vec<oneshot::Sender<()>>);
 
 impl Relays {
     /// Makes a socket that leads to the one at `agent`.
@@ -35,11 +39,24 @@ impl Relays {
             return Err(io::Error::other("there is no socket"));
         }
         let folder = hold(place.parent().unwrap_or(Path::new("/")))?;
-        let listener =
-            UnixListener::bind(handle(&folder).join(place.file_name().unwrap_or_default()))?;
+        let listener = std::os::unix::net::UnixListener::bind(
+            handle(&folder).join(place.file_name().unwrap_or_default()),
+        )?;
         chown(place, Some(user), Some(group))?;
         fs::set_permissions(place, Permissions::from_mode(mode))?;
-        self.0.spawn(serve(listener, agent));
+        listener.set_nonblocking(true)?;
+        let (holder, released) = oneshot::channel::<()>();
+        std::thread::Builder::new().name("ssh-relay".to_owned()).spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+            runtime.block_on(async {
+                tokio::select! {
+                    () = serve(UnixListener::from_std(listener)?, agent) => {}
+                    _ = released => {}
+                }
+                io::Result::Ok(())
+            })
+        })?;
+        self.0.push(holder);
         Ok(())
     }
 }
