@@ -4,12 +4,14 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
+use rustix::fs::OFlags;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 
@@ -107,8 +109,10 @@ impl Unfinished {
     }
 
     fn begin(path: &Path, mode: Option<u32>) -> io::Result<Self> {
-        let place = place(path);
-        let found = place.as_ref().and_then(|place| fs::metadata(place).ok());
+        let place = place(path)?;
+        // What a stranger has put there is replaced, and gives the new one nothing.
+        let own = place.as_ref().filter(|place| !is_planted(place));
+        let found = own.and_then(|place| fs::symlink_metadata(place).ok());
         let is_special = found.as_ref().is_some_and(|found| !found.is_file());
         let Some(place) = place.filter(|_| !is_special) else {
             return Ok(Self { file: File::create(path)?, path: path.to_owned(), part: None });
@@ -148,28 +152,60 @@ impl Unfinished {
 
 /// Where a file is or will be, behind all links. None: it is open in a process, as /dev/stdout is (proc_pid_fd(5)), and
 /// its name there can't be another's.
-pub(crate) fn place(path: &Path) -> Option<PathBuf> {
+///
+/// # Errors
+/// A stranger has put a link or a pipe on the way.
+pub(crate) fn place(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..LINKS {
         let folder = match path.parent() {
             Some(folder) if folder.as_os_str().is_empty() => Path::new("."),
             Some(folder) => folder,
-            None => return Some(path),
+            None => return Ok(Some(path)),
         };
         // Without it there is no file, as whoever tries to make one is told.
-        let (Ok(folder), Some(name)) = (folder.canonicalize(), path.file_name()) else {
-            return Some(path);
+        let (Ok(folder), Some(name)) = (resolve(folder), path.file_name()) else {
+            return Ok(Some(path));
         };
         if folder.starts_with("/proc") {
-            return None;
+            return Ok(None);
         }
         let place = folder.join(name);
-        match fs::read_link(&place) {
-            Ok(target) => path = folder.join(target),
-            Err(_) => return Some(place),
+        // In this order: what a stranger puts there later is not followed.
+        let target = fs::read_link(&place);
+        let is_file = fs::symlink_metadata(&place).is_ok_and(|found| found.is_file());
+        if is_planted(&place) && (target.is_ok() || !is_file) {
+            let why =
+                format!("{} is another user's, in a folder that all can write to", place.display());
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        }
+        match target {
+            Ok(target) if fs::read_link(&place).is_ok_and(|again| again == target) => {
+                path = folder.join(target)
+            }
+            _ => return Ok(Some(place)),
         }
     }
-    Some(path)
+    Ok(Some(path))
+}
+
+/// A folder's path without links. The kernel follows them, which has rules for those of strangers that realpath(3) lacks.
+fn resolve(folder: &Path) -> io::Result<PathBuf> {
+    let opened =
+        File::options().read(true).custom_flags(OFlags::PATH.bits().cast_signed()).open(folder)?;
+    fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))
+}
+
+/// Whether it is a stranger's in a folder such as /tmp, by the rule of `protected_symlinks` (proc_sys_fs(5)).
+fn is_planted(place: &Path) -> bool {
+    const FOR_ALL: u32 = 0o1002;
+    let (Ok(found), Some(Ok(folder))) =
+        (fs::symlink_metadata(place), place.parent().map(fs::metadata))
+    else {
+        return false;
+    };
+    let trusted = [folder.uid(), rustix::process::geteuid().as_raw()];
+    folder.mode() & FOR_ALL == FOR_ALL && !trusted.contains(&found.uid())
 }
 
 /// Writes an archive that comes in pieces to a file, or to standard output. The first one is there before a file is made:
@@ -245,10 +281,28 @@ mod tests {
     }
 
     #[test]
+    fn what_a_stranger_has_put_in_a_folder_for_all_is_not_followed_and_gives_him_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::set_permissions(folder.path(), Permissions::from_mode(0o1777)).unwrap();
+        let [victim, link, his] = ["victim", "link", "his"].map(|name| folder.path().join(name));
+        symlink(&victim, &link).unwrap();
+        fs::write(&his, "").unwrap();
+        if [&link, &his]
+            .iter()
+            .any(|path| std::os::unix::fs::lchown(path, Some(4242), None).is_err())
+        {
+            return;
+        }
+        assert!(Unfinished::new(&link).is_err() && !victim.exists());
+        Unfinished::new(&his).unwrap().finish().unwrap();
+        assert_eq!(fs::metadata(&his).unwrap().uid(), 0);
+    }
+
+    #[test]
     fn what_is_open_already_is_written_to_and_not_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let open = File::create(folder.path().join("open")).unwrap();
-        let number = std::os::fd::AsRawFd::as_raw_fd(&open);
+        let number = open.as_raw_fd();
         // As /dev/stdout has it.
         let link = folder.path().join("stdout");
         symlink(format!("/proc/self/fd/{number}"), &link).unwrap();
@@ -257,7 +311,7 @@ mod tests {
         file.finish().unwrap();
         assert_eq!(fs::read_to_string(folder.path().join("open")).unwrap(), "x");
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
-        assert_eq!(place(Path::new("/dev/null")).unwrap(), Path::new("/dev/null"));
+        assert_eq!(place(Path::new("/dev/null")).unwrap().unwrap(), Path::new("/dev/null"));
         assert!(Unfinished::new(Path::new("/dev/null")).unwrap().part.is_none());
         assert!(Unfinished::new(&folder.path().join("none/a")).is_err());
     }

@@ -196,7 +196,7 @@ impl Unpack {
             });
         }
         // Whoever names a link means what it leads to.
-        let place = unfinished::place(target);
+        let place = unfinished::place(target)?;
         let is_special =
             place.as_ref().is_none_or(|place| place.metadata().is_ok_and(|found| !found.is_file()));
         let special = is_special.then(|| target.to_owned());
