@@ -212,3 +212,17 @@ fn a_copy_goes_through_no_process_to_the_host() {
         }
     }
 }
+
+#[test]
+fn a_folder_with_a_long_name_is_copied_as_a_folder() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let (folder, copy) = (format!("/{}", "long".repeat(30)), agent.dir().join("copy/"));
+    agent.must(&["run", "--name", "box", "busybox", "mkdir", "-p", &format!("{folder}/inner")]);
+    agent.must(&["cp", &format!("box:{folder}"), copy.to_str().unwrap()]);
+    assert!(copy.join("inner").is_dir());
+}

@@ -12,7 +12,7 @@ use shoal_proto::v1::{
     CopyFromContainerRequest, CopyFromContainerResponse, CopyToContainerRequest, PathInfo, TarChunk,
 };
 use shoal_runtime::{Archive, ArchiveError, ArchiveProcess, ContainerState, Rootfs};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
 
@@ -23,6 +23,8 @@ use crate::{container, task};
 const CHUNK: usize = 64 << 10;
 /// A tar archive's header.
 const BLOCK: usize = 512;
+/// Bytes before the first entry at the most: its attributes have 1 MiB.
+const MOST_HEADERS: usize = 2 << 20;
 
 async fn snapshot(node: &Node, id: &str) -> Result<(Rootfs, Option<Image>), Status> {
     let snapshot = node.images.snapshot(id).await;
@@ -153,12 +155,11 @@ pub(super) async fn copy_from(
     let Some(mut stdout) = process.output() else {
         return Err(Status::internal("no pipe from the process"));
     };
-    let mut first = vec![0; BLOCK];
-    if stdout.read_exact(&mut first).await.is_err() {
+    let Ok(first) = first_headers(&mut stdout).await else {
         end(process).await?;
         return Err(Status::unknown("the archive is empty"));
-    }
-    let info = info(&first, &request.path);
+    };
+    let info = info(&first[first.len() - BLOCK..], &request.path);
     let wrap = |part| Ok(CopyFromContainerResponse { part: Some(part) });
     Ok(Box::pin(async_stream::stream! {
         yield wrap(FromPart::Info(info));
@@ -174,20 +175,42 @@ pub(super) async fn copy_from(
     }))
 }
 
-/// From the first header of an archive (tar(5): the size is octal at 124, the type at 156).
+/// An archive up to its first entry's own header, before which long names and attributes have theirs (tar(5): the size is
+/// octal at 124, the type at 156).
+async fn first_headers(archive: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
+    let (mut read, mut length) = (Vec::new(), BLOCK);
+    while length <= MOST_HEADERS {
+        let had = read.len();
+        read.resize(length, 0);
+        archive.read_exact(&mut read[had..]).await?;
+        let header = &read[length - BLOCK..];
+        if !b"xLK".contains(&header[156]) {
+            return Ok(read);
+        }
+        length +=
+            usize::try_from(size(header)).unwrap_or(MOST_HEADERS).next_multiple_of(BLOCK) + BLOCK;
+    }
+    Err(std::io::ErrorKind::FileTooLarge.into())
+}
+
+fn field(header: &[u8], from: usize, length: usize) -> String {
+    String::from_utf8_lossy(&header[from..from + length]).trim_matches(['\0', ' ']).to_owned()
+}
+
+fn size(header: &[u8]) -> u64 {
+    u64::from_str_radix(&field(header, 124, 12), 8).unwrap_or(0)
+}
+
 fn info(header: &[u8], path: &str) -> PathInfo {
-    let field = |from: usize, length: usize| {
-        String::from_utf8_lossy(&header[from..from + length]).trim_matches(['\0', ' ']).to_owned()
-    };
     let contents = path.ends_with("/.");
     PathInfo {
         name: if contents {
             ".".to_owned()
         } else {
-            field(0, 100).trim_end_matches('/').to_owned()
+            field(header, 0, 100).trim_end_matches('/').to_owned()
         },
         is_folder: contents || header[156] == b'5',
-        size: u64::from_str_radix(&field(124, 12), 8).unwrap_or(0),
+        size: size(header),
     }
 }
 
