@@ -17,8 +17,9 @@ mkdir -p target/test-images
 # It mostly downloads.
 examples/images/pack.sh target/test-images >target/test-images/log 2>&1 &
 images=$!
-say "building the programs that the tests start"
-cargo build -p shoal-agent -p shoal-ctl
+say "building the programs and their tests"
+# In one go: the agent alone would leave a core idle for a minute.
+cargo build --workspace --lib --bins --tests
 say "packing the example"
 examples/hello/image.sh >target/test-images/hello.tar
 tests/attacker/build.sh target/test-images

@@ -15,11 +15,13 @@ pub fn patience() -> u32 {
 pub fn until<T: Debug>(what: &str, look: impl Fn() -> T, done: impl Fn(&T) -> bool) -> T {
     let deadline = Instant::now() + Duration::from_secs(20) * patience();
     loop {
+        let begun = Instant::now();
         let state = look();
         if done(&state) {
             return state;
         }
         assert!(Instant::now() < deadline, "not in time: {what}; last seen: {state:#?}");
-        sleep(Duration::from_millis(20));
+        // Most looks start a program, and take the cores from what is waited for.
+        sleep((begun.elapsed() * 2).clamp(Duration::from_millis(20), Duration::from_millis(250)));
     }
 }
