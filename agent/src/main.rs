@@ -8,6 +8,7 @@ mod container;
 mod daemon;
 mod format;
 mod generic;
+mod handle;
 mod host;
 mod identity;
 mod lock;

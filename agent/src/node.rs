@@ -27,6 +27,7 @@ use shoal_runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::container::Users;
+use crate::handle::Handle;
 use crate::task::{ClusterView, Restarts, Succession};
 
 pub(crate) use checks::Checks;
@@ -44,7 +45,7 @@ pub(crate) use volume::{Volume, VolumeError, Volumes};
 /// A handle; clones share it.
 #[derive(Clone)]
 pub(crate) struct Node {
-    shared: Arc<Shared>,
+    shared: Handle<Shared>,
 }
 
 pub(crate) struct Shared {
@@ -87,7 +88,7 @@ pub(crate) struct Shared {
 
 impl Node {
     pub(crate) fn new(shared: Shared) -> Self {
-        Self { shared: Arc::new(shared) }
+        Self { shared: Handle::new(shared) }
     }
 
     /// See [`Shared::leaving`].

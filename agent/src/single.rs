@@ -36,6 +36,7 @@ use store::Store;
 pub(crate) use target::Target;
 
 use crate::container::UnknownMode;
+use crate::handle::Handle;
 use crate::node::{Node, Records};
 use crate::role::OwnRole;
 
@@ -57,7 +58,7 @@ pub(crate) enum SingleError {
 /// All single containers of the node. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Singles {
-    shared: Arc<Shared>,
+    shared: Handle<Shared>,
 }
 
 struct Shared {
@@ -192,7 +193,7 @@ impl Singles {
             removed: Mutex::default(),
             history: Arc::default(),
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self { shared: Handle::new(shared) })
     }
 
     pub(crate) fn node(&self) -> &Node {
