@@ -43,29 +43,31 @@ pub(crate) const FAILED: u8 = b'F';
 /// The word to go on.
 pub(crate) const START: u8 = b'S';
 
-/// Never returns. `words` come from the shim, `report` goes to it. Where the container joins another's pid
-/// namespace, the command is a `successor` of this process, which stays outside.
+/// Never returns. `words` come from the shim, `setting_up` goes to it until the word to start, and `report`
+/// from then on. Where the container joins another's pid namespace,
+/// the command is a `successor` of this process, which stays outside.
 pub(crate) fn run(
     settings: &Settings,
     words: OwnedFd,
-    mut report: UnixStream,
+    (mut setting_up, report): (UnixStream, OwnedFd),
     user: Option<UserNamespace>,
     successor: Option<Successor>,
 ) -> ! {
     sys::set_name(c"init");
     sys::set_command_line("init");
-    let mut words = File::from(words);
-    let (prepared, terminal) = match prepare(settings, &report, user, successor.is_some()) {
+    let (mut words, mut report) = (File::from(words), File::from(report));
+    let (prepared, terminal) = match prepare(settings, &setting_up, user, successor.is_some()) {
         Ok(prepared) => prepared,
-        Err(message) => fail(&mut report, FAILED, &message),
+        Err(message) => fail(&mut setting_up, FAILED, &message),
     };
     let mut word = [0];
-    let told = report.write_all(&[READY]).and_then(|()| words.read_exact(&mut word));
+    let told = setting_up.write_all(&[READY]).and_then(|()| words.read_exact(&mut word));
     if told.is_err() || word[0] != START {
         // The shim is gone or has been told to give up: nobody to report to.
         sys::exit_now(1);
     }
-    drop(words);
+    // Who may trace it can take what it has open, and a socket leads to the process that has made it (SO_PEERPIDFD).
+    drop((words, setting_up));
     let crossing = successor.map(|command| Crossing { command, terminal: terminal.is_some() });
     if let Some(terminal) = terminal {
         let taken = terminal::take_over(&terminal).and_then(|()| match &crossing {
@@ -85,7 +87,7 @@ pub(crate) fn run(
 }
 
 /// `kind`: [`FAILED`], or after the word to start the exit code of a command that could not be executed.
-fn fail(report: &mut UnixStream, kind: u8, message: &str) -> ! {
+fn fail(report: &mut impl Write, kind: u8, message: &str) -> ! {
     // With the shim gone there is nobody left to tell.
     let _ = report.write_all(&[kind]).and_then(|()| report.write_all(message.as_bytes()));
     sys::exit_now(1)

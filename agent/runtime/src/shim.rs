@@ -98,8 +98,10 @@ struct Shim<'a> {
     is_reaped: bool,
     /// Words to init; gone once it has started.
     words: Option<fs::File>,
-    /// Init's reports.
+    /// Init's reports while it sets up.
     report: UnixStream,
+    /// What it says of its exec.
+    outcome: OwnedFd,
     listener: UnixListener,
     signals: OwnedFd,
     relay: Relay,
@@ -135,6 +137,7 @@ impl<'a> Shim<'a> {
         let listener = protocol::listen(&settings.dir).map_err(say("listen"))?;
         let (words_in, words) = make_pipe()?;
         let (report, report_out) = UnixStream::pair().map_err(say("make a socket"))?;
+        let (outcome, outcome_out) = make_pipe()?;
         let Pipes { inner, outer } = Pipes::new(settings.streams)?;
         let cgroup = settings.open_cgroup()?;
         let mut namespaces = settings.namespaces;
@@ -155,13 +158,13 @@ impl<'a> Shim<'a> {
         let forked = sys::clone3(namespaces, cgroup.as_ref().map(AsFd::as_fd));
         let init = match forked.map_err(say("new namespaces"))? {
             Forked::Child => {
-                drop((words, report, outer, listener, cgroup, signals, sink, layer));
+                drop((words, report, outcome, outer, listener, cgroup, signals, sink, layer));
                 inner.take_over();
-                init::run(settings, words_in, report_out, user, successor)
+                init::run(settings, words_in, (report_out, outcome_out), user, successor)
             }
             Forked::Parent(pid) => Process::find(pid).map_err(say("hold the container's init"))?,
         };
-        drop((words_in, report_out, inner, user));
+        drop((words_in, report_out, outcome_out, inner, user));
         let mut relay = Relay::new(outer, Some(sink)).map_err(say_nix("set up a pipe"))?;
         relay.input_once = settings.streams.stdin_once;
         let mut shim = Self {
@@ -171,6 +174,7 @@ impl<'a> Shim<'a> {
             is_reaped: false,
             words: Some(words.into()),
             report,
+            outcome,
             listener,
             signals,
             relay,

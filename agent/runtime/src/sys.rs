@@ -13,7 +13,9 @@ use std::path::Path;
 use nix::mount::MsFlags;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 
-pub(crate) use process::{End, Forked, Process, Successor, clone3, fork, reap, send_signal, wait};
+pub(crate) use process::{
+    End, Forked, Process, Successor, clone3, fork, reap, send_signal, wait, wait_among_all,
+};
 
 fn check(result: libc::c_long) -> io::Result<libc::c_long> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
@@ -308,6 +310,21 @@ pub(crate) fn set_window_size(terminal: BorrowedFd<'_>, columns: u16, rows: u16)
 pub(crate) fn set_controlling_terminal(terminal: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: takes a number; 0 does not steal another session's terminal.
     check(unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSCTTY, 0) }.into())?;
+    Ok(())
+}
+
+/// Has a unix socket, and those that it accepts, take no descriptors (unix(7), `SO_PASSRIGHTS`).
+///
+/// # Errors
+/// The kernel is older than 6.16.
+pub fn refuse_descriptors(socket: BorrowedFd<'_>) -> io::Result<()> {
+    const SO_PASSRIGHTS: libc::c_int = 83;
+    let (off, length) = (0 as libc::c_int, size_of::<libc::c_int>() as libc::socklen_t);
+    let (socket, off) = (socket.as_raw_fd(), (&raw const off).cast());
+    // SAFETY: the kernel reads one number.
+    check(
+        unsafe { libc::setsockopt(socket, libc::SOL_SOCKET, SO_PASSRIGHTS, off, length) }.into(),
+    )?;
     Ok(())
 }
 

@@ -182,8 +182,7 @@ impl Containers for ContainersApi {
             _ if request.exec > 0 => self.execs.signal(target.id(), request.exec, number)?,
             Target::Single(single) => self.singles.kill(single, number).await?,
             Target::Task(task) => {
-                let (runtime, id) = (self.node().runtime.clone(), task.id.clone());
-                let killed = crate::container::blocking(move || runtime.signal(&id, number)).await;
+                let killed = crate::container::send_signal(self.node(), &task.id, number).await;
                 killed.map_err(|error| runtime_error(&error))?;
             }
         }

@@ -3,12 +3,12 @@
 //! A command gets a socket of its own, and what comes there is passed on. Theirs can't be mounted: it may be in another
 //! mount namespace, of which the kernel takes none; and an ssh agent talks to its own user and to root alone.
 //!
-//! Each socket has a thread of its own. A command can send descriptors along, which are closed for whoever reads; and to
+//! Each socket has a thread of its own. Before Linux 6.16 a command can send descriptors along, which are closed for whoever reads; and to
 //! close a pipe waits for its lock, for as long as the command holds that.
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
@@ -20,6 +20,8 @@ use tokio::task::JoinSet;
 
 /// Connections of one command at the same time: each takes files that the whole node needs.
 const MOST: usize = 32;
+/// Sockets of one command.
+const MOST_SOCKETS: usize = 8;
 
 /// Sockets that lead to others, as long as this is there.
 #[derive(Default)]
@@ -34,6 +36,11 @@ impl Relays {
         mode: u32,
         (user, group): (u32, u32),
     ) -> io::Result<()> {
+        if self.0.len() >= MOST_SOCKETS {
+            return Err(io::Error::other(format!(
+                "a command has {MOST_SOCKETS} of them at the most"
+            )));
+        }
         let agent = hold(agent)?;
         if !agent.metadata()?.file_type().is_socket() {
             return Err(io::Error::other("there is no socket"));
@@ -45,6 +52,8 @@ impl Relays {
         chown(place, Some(user), Some(group))?;
         fs::set_permissions(place, Permissions::from_mode(mode))?;
         listener.set_nonblocking(true)?;
+        // Where the kernel can't, there is the thread.
+        let _ = shoal_runtime::refuse_descriptors(listener.as_fd());
         let (holder, released) = oneshot::channel::<()>();
         std::thread::Builder::new().name("ssh-relay".to_owned()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;

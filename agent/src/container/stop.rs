@@ -73,6 +73,18 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
     }
 }
 
+/// Sends a signal to a container's first process; SIGKILL to all in it, since that one may be deaf.
+pub(crate) async fn send_signal(
+    node: &Node,
+    id: &str,
+    number: i32,
+) -> Result<(), shoal_runtime::RuntimeError> {
+    let (runtime, id) = (node.runtime.clone(), id.to_owned());
+    let is_kill = number == Signal::SIGKILL as i32;
+    blocking(move || if is_kill { runtime.kill_all(&id) } else { runtime.signal(&id, number) })
+        .await
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,10 @@ use tokio::task::JoinSet;
 
 use super::run::Ending;
 use super::{Single, SingleError, Singles};
-use crate::container::{self, blocking};
+use crate::container;
+
+/// For the end of what was killed.
+const KILL_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The image's stop signal, if it names one.
 fn image_signal(record: &ContainerRecord) -> Option<String> {
@@ -97,13 +100,13 @@ impl Singles {
             single.until(|_| !single.is_up()).await;
             return Ok(());
         }
-        let (runtime, id) = (self.node().runtime.clone(), single.id.clone());
-        let sent = blocking(move || match number == Signal::SIGKILL as i32 {
-            true => runtime.kill_all(&id),
-            false => runtime.signal(&id, number),
-        });
+        let sent = container::send_signal(self.node(), &single.id, number);
         sent.await.map_err(|error| SingleError::Failed(error.to_string()))?;
         self.note(single, "kill", &[("signal", number.to_string())]);
+        if number == Signal::SIGKILL as i32 {
+            // As Docker does: whoever starts it next would find that it runs.
+            let _ = tokio::time::timeout(KILL_PATIENCE, single.until(|_| !single.is_up())).await;
+        }
         Ok(())
     }
 

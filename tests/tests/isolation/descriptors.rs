@@ -123,3 +123,18 @@ fn a_first_process_that_no_signal_ends_is_killed_with_all_others() {
     lab.agent.must(&["kill", "deaf"]);
     shoal_tests::until("it has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
 }
+
+#[test]
+fn an_exec_that_has_its_threads_traced_ends_and_so_does_its_container() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image("traced", json!({"Cmd": ["sleep", "1000"]}), |root| {
+        fs::copy(shoal_tests::for_containers("traced"), root.join("bin/traced")).unwrap();
+    });
+    let check = ["--health-cmd", "exec traced", "--health-interval", "100ms"];
+    lab.agent.must(&[&["run", "-d", "--name", "box"], &check[..], &[&image]].concat());
+    let health = || lab.agent.must(&["inspect", "-f", "{{.State.Health.Status}}", "box"]);
+    shoal_tests::until("its check has ended", health, |health| health.trim() == "healthy");
+    lab.agent.must(&["exec", "box", "traced"]);
+    lab.agent.must(&["kill", "box"]);
+    assert_eq!(lab.agent.must(&["ps", "-q"]), "", "it has ended when that returns");
+}

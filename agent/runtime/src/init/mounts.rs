@@ -105,6 +105,9 @@ pub(super) fn set_up(
         };
         mounted.map_err(|error| say(entry, error))?;
     }
+    if nesting.has_shared {
+        check_later_places(&root, plan)?;
+    }
     make_devices(&root).map_err(|error| format!("make /dev: {error}"))?;
     let linux = plan.spec.linux().as_ref();
     for device in linux.and_then(|linux| linux.devices().as_ref()).into_iter().flatten() {
@@ -113,6 +116,22 @@ pub(super) fn set_up(
     }
     hooks::run(dir, &plan.spec)?;
     Ok(root)
+}
+
+/// What is hidden or write-protected, and the console, is mounted later; an image's link may have put a shared mount there.
+fn check_later_places(root: &Root, plan: &Plan) -> Result<(), String> {
+    let linux = plan.spec.linux().iter();
+    let paths = linux.flat_map(|linux| linux.masked_paths().iter().chain(linux.readonly_paths()));
+    let console = plan.terminal.then_some("/dev/console");
+    for path in paths.flatten().map(String::as_str).chain(console) {
+        // It may be made meanwhile.
+        let mut nearest =
+            Path::new(path).ancestors().flat_map(|way| root.open_plain(way, OFlags::PATH));
+        let checked =
+            nearest.next().map_or(Ok(()), |place| propagation::check_place(place.as_fd()));
+        checked.map_err(|error| format!("mount at {path}: {error}"))?;
+    }
+    Ok(())
 }
 
 pub(crate) fn mount_root(root: &Path, rootfs: &Rootfs) -> Result<(), String> {

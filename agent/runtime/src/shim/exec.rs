@@ -14,13 +14,13 @@ use nix::sched::{CloneFlags, setns};
 use super::client::Client;
 use super::relay::{Relay, Streams, Token};
 use super::report::{self, PATIENCE, read_until};
-use super::{Pipes, Settings, StreamSettings, exit_status, make_pipe, wait_for};
+use super::{Pipes, Settings, StreamSettings, exit_status, make_pipe, wait_for, wait_for_signals};
 use crate::init::process::{self, Crossing, ExecFailure, NOT_EXECUTABLE};
 use crate::init::{enter_user_namespace, terminal};
 use crate::plan::{ExecMode, ExecRequest, ExecResult, Plan};
 use crate::protocol;
 use crate::root::{Procfs, Root};
-use crate::sys::{self, Forked, Process, Successor};
+use crate::sys::{self, End, Forked, Process, Successor};
 
 /// Output is returned as JSON in one frame.
 const MAX_COLLECTED: usize = 128 << 10;
@@ -90,7 +90,7 @@ impl Starting {
         let _ = self.helper.signal(libc::SIGKILL);
         if let Ok(Some(command)) = self.command() {
             kill(&command);
-            let _ = sys::wait(command.pid());
+            let _ = sys::wait_among_all(command.pid());
         }
     }
 }
@@ -99,6 +99,15 @@ impl Starting {
 struct Running {
     process: Process,
     streams: Streams,
+    /// Can be read when a child has ended.
+    signals: OwnedFd,
+}
+
+/// Reaps all that has ended, as [`sys::wait_among_all`] does; returns how the command has, if it is among them.
+fn reap(command: &Process, signals: &OwnedFd) -> Option<End> {
+    wait_for_signals(signals);
+    let mut ended = std::iter::from_fn(|| sys::reap().ok().flatten());
+    ended.find(|(pid, _)| *pid == command.pid()).map(|(_, end)| end)
 }
 
 fn exec(
@@ -130,7 +139,7 @@ fn exec(
         if let Some(command) = command {
             // It ends by itself, unless this was said in its name.
             kill(&command);
-            let _ = sys::wait(command.pid());
+            let _ = sys::wait_among_all(command.pid());
         }
         if request.mode == ExecMode::Collect {
             let (exit_code, output) = (i32::from(code), message.into_bytes());
@@ -141,7 +150,10 @@ fn exec(
     let Some(process) = command else {
         return Err("the command was killed before it was one".to_owned().into());
     };
-    let running = Running { process, streams: starting.streams };
+    // The shim has blocked it: one that came before is still there.
+    let signals =
+        sys::signal_fd(&[libc::SIGCHLD]).map_err(|error| format!("hear of its end: {error}"))?;
+    let running = Running { process, streams: starting.streams, signals };
     match request.mode {
         ExecMode::Collect => collect(running, &request, until).map(Some).map_err(Failure::from),
         ExecMode::Attach | ExecMode::Detach => {
@@ -194,6 +206,8 @@ fn start(
             None => inner.take_over(),
         }
         let prepare = || {
+            // The command is born in its group, to all of which it can send signals from any pid namespace.
+            nix::unistd::setsid().map_err(|error| format!("new session: {error}"))?;
             process::announce(plan, &own)?;
             container.leave_the_host(&failure_in)?;
             let prepared = process::prepare_exec(plan, request)?;
@@ -288,7 +302,7 @@ fn collect(
     let mut output = running.streams.output;
     let mut kept = Vec::new();
     let mut timed_out = false;
-    loop {
+    let end = loop {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         if left.is_some_and(|left| left.is_zero()) && !timed_out {
             timed_out = true;
@@ -300,8 +314,8 @@ fn collect(
             }
             _ => PollTimeout::NONE,
         };
-        let mut fds = vec![PollFd::new(running.process.as_fd(), PollFlags::POLLIN)];
-        let mut tokens = vec![Token::Process];
+        let mut fds = vec![PollFd::new(running.signals.as_fd(), PollFlags::POLLIN)];
+        let mut tokens = vec![Token::Signals];
         for (index, fd) in output.iter().enumerate() {
             if let Some(fd) = fd {
                 fds.push(PollFd::new(fd.as_fd(), PollFlags::POLLIN));
@@ -310,16 +324,16 @@ fn collect(
         }
         let ready = wait_for(&mut fds, &tokens, wait);
         drop(fds);
-        let ended = ready.iter().any(|(token, _)| *token == Token::Process);
+        let ended = ready.iter().any(|(token, _)| *token == Token::Signals);
         for (token, _) in &ready {
             if let Token::Output(index) = token {
                 take(&mut output[*index], &mut kept, room);
             }
         }
-        if ended {
-            break;
+        if ended && let Some(end) = reap(&running.process, &running.signals) {
+            break end;
         }
-    }
+    };
     // What it wrote last. Its children may hold the pipes: only what is there now is taken.
     for fd in &mut output {
         // They may also go on to fill them.
@@ -330,8 +344,6 @@ fn collect(
             take(fd, &mut kept, room);
         }
     }
-    let end =
-        sys::wait(running.process.pid()).map_err(|error| format!("lost the process: {error}"))?;
     Ok(ExecResult { exit_code: end.code(), output: kept, timed_out })
 }
 
@@ -366,15 +378,15 @@ fn carry(
         relay.attach(client);
     }
     loop {
-        let mut fds = vec![PollFd::new(running.process.as_fd(), PollFlags::POLLIN)];
-        let mut tokens = vec![Token::Process];
+        let mut fds = vec![PollFd::new(running.signals.as_fd(), PollFlags::POLLIN)];
+        let mut tokens = vec![Token::Signals];
         let patience = relay.register(&mut fds, &mut tokens);
         let ready = wait_for(&mut fds, &tokens, patience);
         drop(fds);
         relay.handle(&ready);
-        if ready.iter().any(|(token, _)| *token == Token::Process) {
-            let end = sys::wait(running.process.pid())
-                .map_err(|error| format!("lost the process: {error}"))?;
+        if ready.iter().any(|(token, _)| *token == Token::Signals)
+            && let Some(end) = reap(&running.process, &running.signals)
+        {
             relay.finish(&exit_status(end, false));
             return Ok(());
         }

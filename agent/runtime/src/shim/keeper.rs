@@ -32,6 +32,7 @@ impl Keeper {
                 sys::set_name(c"shoal-lease");
                 sys::set_command_line(&format!("shoal-lease {}", settings.dir.display()));
                 // Whatever goes wrong ends the container: nobody would keep its time.
+                let _ = nix::unistd::setsid();
                 let _ = sys::close_others(&[other.as_fd(), timer.as_fd()])
                     .and_then(|()| wait(&other, &timer));
                 let v2 = Some(&*settings.cgroup).filter(|path| *path != Path::new(""));

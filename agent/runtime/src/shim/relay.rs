@@ -51,7 +51,6 @@ pub(super) struct Relay {
 pub(super) enum Token {
     Listener,
     Signals,
-    Process,
     Output(usize),
     Input,
     Client(usize),
@@ -163,7 +162,7 @@ impl Relay {
                         messages.into_iter().for_each(|message| self.hear(message));
                     }
                 }
-                Token::Listener | Token::Signals | Token::Process | Token::Asking(_) => {}
+                Token::Listener | Token::Signals | Token::Asking(_) => {}
             }
         }
         let now = Instant::now();

@@ -126,7 +126,7 @@ impl Shim<'_> {
         let gone = |error: std::io::Error| (protocol::FAILED, format!("init is gone: {error}"));
         self.tell_init().map_err(gone)?;
         self.words = None;
-        let report = read_until(&self.report, Instant::now() + report::PATIENCE);
+        let report = read_until(&self.outcome, Instant::now() + report::PATIENCE);
         self.follow_init().map_err(gone)?;
         let Some(report) = report else {
             let _ = self.init.signal(libc::SIGKILL);

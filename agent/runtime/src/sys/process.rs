@@ -216,6 +216,16 @@ pub(crate) fn wait(pid: libc::pid_t) -> io::Result<End> {
     }
 }
 
+/// The same, and reaps all others that end meanwhile. A process of a container's can make its parent the tracer of its
+/// threads (ptrace(2), `PTRACE_TRACEME`), and does not end before that one has reaped them.
+pub(crate) fn wait_among_all(pid: libc::pid_t) -> io::Result<End> {
+    loop {
+        if let Some((_, end)) = wait_for(-1, 0)?.filter(|(ended, _)| *ended == pid) {
+            return Ok(end);
+        }
+    }
+}
+
 /// Reaps a child that has ended; none when those that there are run. Without children it is an error
 /// (ECHILD).
 pub(crate) fn reap() -> io::Result<Option<(libc::pid_t, End)>> {

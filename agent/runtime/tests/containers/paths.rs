@@ -262,6 +262,15 @@ pub(super) fn mounts_propagate_as_asked(fixture: &Fixture) {
         options.mounts = vec![outer.unwrap(), inner.unwrap()];
     });
     let refused = fixture.runtime.create("nested", nested).map(drop);
+    // As what is hidden in /sys is.
+    let masked = fixture.request("masked", &["true"], |options: &mut ContainerOptions| {
+        options.mounts = vec![
+            spec::mount("bind", &shared, Path::new("/sys/firmware"), &["rbind", "rshared"])
+                .unwrap(),
+        ];
+    });
+    let refused =
+        refused.or_else(|error| fixture.runtime.create("masked", masked).map(drop).and(Err(error)));
     let is_covered = !shared.join("later/mark").exists();
     umount2(&shared, MntFlags::MNT_DETACH).unwrap();
     assert!(!is_covered && refused.unwrap_err().to_string().contains("within a shared mount"));
