@@ -2,7 +2,7 @@
 //! of the new one goes again when the rest does not come, or when somebody ends this process.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
@@ -12,6 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
 use rustix::fs::OFlags;
+use rustix::io::Errno;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 
@@ -109,14 +110,12 @@ impl Unfinished {
     }
 
     fn begin(path: &Path, mode: Option<u32>) -> io::Result<Self> {
-        let place = place(path)?;
-        // What a stranger has put there is replaced, and gives the new one nothing.
-        let own = place.as_ref().filter(|place| !is_planted(place));
-        let found = own.and_then(|place| fs::symlink_metadata(place).ok());
-        let is_special = found.as_ref().is_some_and(|found| !found.is_file());
-        let Some(place) = place.filter(|_| !is_special) else {
+        let Place::File { path: place, found } = place(path)? else {
             return Ok(Self { file: File::create(path)?, path: path.to_owned(), part: None });
         };
+        if place.is_dir() {
+            return Err(io::ErrorKind::IsADirectory.into());
+        }
         let part = Part::beside(&place);
         // Its owner's alone until it has the rights that it is to have.
         let first = if found.is_some() { Some(0o600) } else { mode };
@@ -150,43 +149,57 @@ impl Unfinished {
     }
 }
 
-/// Where a file is or will be, behind all links. None: it is open in a process, as /dev/stdout is (proc_pid_fd(5)), and
-/// its name there can't be another's.
+/// What a path leads to that is to be written.
+#[derive(Debug)]
+pub(crate) enum Place {
+    /// Where a file is or will be, behind all links; and the one that is there, unless that is a stranger's.
+    File { path: PathBuf, found: Option<Metadata> },
+    /// It stays what it is: a pipe, a device, or what is open in a process, as /dev/stdout is (proc_pid_fd(5)).
+    Special,
+}
+
+/// Each name is looked at once: a stranger may be swapping it.
 ///
 /// # Errors
 /// A stranger has put a link or a pipe on the way.
-pub(crate) fn place(path: &Path) -> io::Result<Option<PathBuf>> {
+pub(crate) fn place(path: &Path) -> io::Result<Place> {
     let mut path = path.to_owned();
     for _ in 0..LINKS {
         let folder = match path.parent() {
             Some(folder) if folder.as_os_str().is_empty() => Path::new("."),
             Some(folder) => folder,
-            None => return Ok(Some(path)),
+            None => return Ok(Place::Special),
         };
         // Without it there is no file, as whoever tries to make one is told.
         let (Ok(folder), Some(name)) = (resolve(folder), path.file_name()) else {
-            return Ok(Some(path));
+            return Ok(Place::File { path, found: None });
         };
         if folder.starts_with("/proc") {
-            return Ok(None);
+            return Ok(Place::Special);
         }
-        let place = folder.join(name);
-        // In this order: what a stranger puts there later is not followed.
-        let target = fs::read_link(&place);
-        let is_file = fs::symlink_metadata(&place).is_ok_and(|found| found.is_file());
-        if is_planted(&place) && (target.is_ok() || !is_file) {
+        path = folder.join(name);
+        let Ok(found) = fs::symlink_metadata(&path) else {
+            return Ok(Place::File { path, found: None });
+        };
+        let is_own = !is_planted(&found, &fs::metadata(&folder)?);
+        if found.is_file() {
+            return Ok(Place::File { path, found: is_own.then_some(found) });
+        }
+        if found.is_dir() {
+            // No file is made in its place, whatever it is by then.
+            return Ok(Place::File { path, found: None });
+        }
+        if !is_own {
             let why =
-                format!("{} is another user's, in a folder that all can write to", place.display());
+                format!("{} is another user's, in a folder that all can write to", path.display());
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        match target {
-            Ok(target) if fs::read_link(&place).is_ok_and(|again| again == target) => {
-                path = folder.join(target)
-            }
-            _ => return Ok(Some(place)),
+        if !found.is_symlink() {
+            return Ok(Place::Special);
         }
+        path = folder.join(fs::read_link(&path)?);
     }
-    Ok(Some(path))
+    Err(Errno::LOOP.into())
 }
 
 /// A folder's path without links. The kernel follows them, which has rules for those of strangers that realpath(3) lacks.
@@ -197,13 +210,8 @@ fn resolve(folder: &Path) -> io::Result<PathBuf> {
 }
 
 /// Whether it is a stranger's in a folder such as /tmp, by the rule of `protected_symlinks` (proc_sys_fs(5)).
-fn is_planted(place: &Path) -> bool {
+fn is_planted(found: &Metadata, folder: &Metadata) -> bool {
     const FOR_ALL: u32 = 0o1002;
-    let (Ok(found), Some(Ok(folder))) =
-        (fs::symlink_metadata(place), place.parent().map(fs::metadata))
-    else {
-        return false;
-    };
     let trusted = [folder.uid(), rustix::process::geteuid().as_raw()];
     folder.mode() & FOR_ALL == FOR_ALL && !trusted.contains(&found.uid())
 }
@@ -311,7 +319,6 @@ mod tests {
         file.finish().unwrap();
         assert_eq!(fs::read_to_string(folder.path().join("open")).unwrap(), "x");
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
-        assert_eq!(place(Path::new("/dev/null")).unwrap().unwrap(), Path::new("/dev/null"));
         assert!(Unfinished::new(Path::new("/dev/null")).unwrap().part.is_none());
         assert!(Unfinished::new(&folder.path().join("none/a")).is_err());
     }

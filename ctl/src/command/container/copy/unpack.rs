@@ -165,6 +165,8 @@ impl Unpack {
         let of_contents = path.ends_with("/.");
         let asked = Path::new(path).file_name().filter(|_| !of_contents).map(OsStr::to_owned);
         let wants_folder = target.as_os_str().to_string_lossy().ends_with('/');
+        // Whoever names a link means what it leads to.
+        let place = unfinished::place(target)?;
         let special = None;
         if target.is_dir() {
             let name = asked.clone().unwrap_or_default();
@@ -195,12 +197,10 @@ impl Unpack {
                 keep_all,
             });
         }
-        // Whoever names a link means what it leads to.
-        let place = unfinished::place(target)?;
-        let is_special =
-            place.as_ref().is_none_or(|place| place.metadata().is_ok_and(|found| !found.is_file()));
-        let special = is_special.then(|| target.to_owned());
-        let place = place.unwrap_or_else(|| target.to_owned());
+        let (place, special) = match place {
+            unfinished::Place::File { path, .. } => (path, None),
+            unfinished::Place::Special => (target.to_owned(), Some(target.to_owned())),
+        };
         let parent = match place.parent() {
             Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
             Some(parent) => parent,
