@@ -149,7 +149,8 @@ fn from_afar_only_what_has_changed_is_sent() {
     let shop = Shop::new();
     shop.write("Dockerfile", "FROM busybox\nCOPY . /app/\n");
     shop.write("deep/large", &"x".repeat(1 << 20));
-    for name in ["deep/changed", "gone/file"] {
+    // The first is how an archive of bzip2 begins.
+    for name in ["BZh", "deep/changed", "gone/file"] {
         shop.write(name, "old\n");
     }
     let age = || shop.context().join("gone/file").metadata().unwrap().modified().unwrap().elapsed();
@@ -164,9 +165,12 @@ fn from_afar_only_what_has_changed_is_sent() {
     assert!(build() > 1 << 20);
     shop.write("deep/changed", "new\n");
     fs::remove_dir_all(shop.context().join("gone")).unwrap();
-    assert!(build() < 32 << 10);
+    let sent = build();
+    let kind = shop.agent.host.run("stat", &["-fc", "%T", &context]);
+    let tells_changes = ["ext2/ext3", "xfs", "btrfs"].contains(&kind.trim());
+    assert_eq!(sent < 32 << 10, tells_changes, "{sent} bytes from {kind}");
     let seen = shop.run(&["sh", "-c", "cd /app; ls; cat deep/changed; wc -c <deep/large"]);
-    assert_eq!(seen, "Dockerfile\ndeep\nnew\n1048576\n");
+    assert_eq!(seen, "BZh\nDockerfile\ndeep\nnew\n1048576\n");
     shop.agent.must(&["build", "prune", "-af"]);
     assert!(build() > 1 << 20);
 }

@@ -154,6 +154,30 @@ fn what_a_registry_gets_wrong_is_told_and_leaves_nothing() {
 }
 
 #[test]
+fn copies_of_contexts_give_way_when_the_disk_fills() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::prepare();
+    agent.limit_data("48m");
+    agent.restart();
+    let far = agent.from_afar().address;
+    let build = |name: &str, megabytes: usize| {
+        let context = agent.dir().join(name);
+        std::fs::create_dir(&context).unwrap();
+        std::fs::write(context.join("Dockerfile"), "FROM scratch\nCOPY Dockerfile /\n").unwrap();
+        std::fs::write(context.join("unused"), vec![1; megabytes << 20]).unwrap();
+        agent.ctl(&["--host", &far, "build", context.to_str().unwrap()])
+    };
+    assert_eq!(build("too-large", 60).code, 1);
+    for name in ["a", "b", "c", "d"] {
+        let built = build(name, 14);
+        assert_eq!(built.code, 0, "{name}: {built:?}");
+    }
+}
+
+#[test]
 fn a_full_disk_is_told_and_the_agent_goes_on() {
     let _turn = turn();
     if skip() {

@@ -7,6 +7,7 @@
 pub mod archive;
 mod attributes;
 mod beneath;
+mod changes;
 pub mod device;
 pub mod excerpt;
 mod holes;
@@ -15,6 +16,7 @@ mod walk;
 
 pub use attributes::{Attributes, is_portable};
 pub use beneath::{Folder, kind, mode, regular, regular_at, split, times};
+pub use changes::tells_changes;
 pub use holes::{has_holes, next_data};
 pub use pack::{Packer, Source, is_packed_whole};
 pub use walk::{Entry, Links, Memory, Walk};

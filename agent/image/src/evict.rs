@@ -55,6 +55,9 @@ impl Inner {
             let until = SystemTime::now().checked_sub(IDLE);
             let mut freed = store.content.drop_copies() + store.drop_waiting();
             if freed < wanted {
+                freed += store.drop_contexts();
+            }
+            if freed < wanted {
                 freed += store.prune_steps(&PruneSteps { until, keep_bytes: 0 }).1;
             }
             Ok((wanted, freed, if freed < wanted { store.idle() } else { Vec::new() }))

@@ -71,8 +71,16 @@ impl Turns {
 }
 
 impl ImageStore {
+    /// The blob that another node means by a digest. `any_form`: that is a layer's own, and whichever blob holds it here
+    /// will do.
+    #[must_use]
+    pub fn meant_blob(&self, digest: Digest, any_form: bool) -> Digest {
+        let layer = self.inner.content.layer_blob(&digest).filter(|_| any_form);
+        layer.map_or(digest, |layer| layer.digest)
+    }
+
     /// A part of a blob that is here or on its way here, of up to 1 MiB, for another node. Waits a moment for what has
-    /// not come yet. Nothing when the blob is neither. A layer's own digest names whichever blob holds it here.
+    /// not come yet. Nothing when the blob is neither.
     ///
     /// # Errors
     ///
@@ -87,9 +95,6 @@ impl ImageStore {
         let length = length.min(PART);
         let deadline = Instant::now() + HOLD;
         let content = &self.inner.content;
-        let is_known = content.has_blob(blob) || content.arrivals().file(blob).is_some();
-        let layer = content.layer_blob(blob).filter(|_| !is_known);
-        let blob = layer.as_ref().map_or(blob, |layer| &layer.digest);
         if content.is_made(blob) && !content.has_blob(blob) {
             // To pack it takes its time, and goes on when nobody waits here any more.
             let (store, wanted) = (self.clone(), blob.clone());

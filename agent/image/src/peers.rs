@@ -39,6 +39,8 @@ pub struct Wanted {
     pub manifest: Option<Digest>,
     /// No registry gives it to this node: it is to have it from nodes that began later, too.
     pub is_last: bool,
+    /// The digest is a layer's own, and whichever blob holds it on a node will do.
+    pub any_form: bool,
 }
 
 /// A part of a blob.
@@ -108,7 +110,7 @@ pub trait Peers: Send + Sync {
     fn read<'a>(
         &'a self,
         peer: &'a Peer,
-        blob: &'a Digest,
+        wanted: &'a Wanted,
         at: u64,
         length: u64,
     ) -> BoxFuture<'a, Result<Part, PeerError>>;

@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// When the registry has failed this node, it may be that it fails all.
 const LAST_PATIENCE: Duration = Duration::from_secs(10);
 /// How often nodes may spoil a blob before it is had without them: all together, and then one by one.
-const MOST_SPOILT: usize = 5;
+pub(crate) const MOST_SPOILT: usize = 5;
 
 /// The sources of one image.
 pub(crate) struct Supply {
@@ -66,7 +66,7 @@ impl Supply {
         let peers = self.store.peers.get()?;
         let spoilt = self.spoilt().get(blob).map_or(0, |spoilt| spoilt.times);
         let manifest = self.manifest.get().cloned();
-        let wanted = Wanted { blob: blob.clone(), manifest, is_last: false };
+        let wanted = Wanted { blob: blob.clone(), manifest, is_last: false, any_form: false };
         let search = || Search::begin(&self.store, peers, wanted, spoilt > 0);
         (spoilt < MOST_SPOILT).then(search)
     }
@@ -75,7 +75,7 @@ impl Supply {
     /// this one.
     pub(crate) async fn search_layer(&self, diff_id: &Digest) -> Option<Search> {
         let manifest = self.manifest.get().cloned();
-        let wanted = Wanted { blob: diff_id.clone(), manifest, is_last: true };
+        let wanted = Wanted { blob: diff_id.clone(), manifest, is_last: true, any_form: true };
         let search = Search::begin(&self.store, self.store.peers.get()?, wanted, true);
         search.begin_anew().await;
         Some(search)

@@ -88,12 +88,13 @@ impl Neighbours {
     async fn part_of(
         &self,
         peer: &Peer,
-        digest: &Digest,
+        wanted: &Wanted,
         offset: u64,
         length: u64,
     ) -> Result<Part, PeerError> {
         let mut node = BlobsClient::new(self.channel(peer)?);
-        let request = ReadBlobRequest { digest: digest.to_string(), offset, length };
+        let (digest, any_form) = (wanted.blob.to_string(), wanted.any_form);
+        let request = ReadBlobRequest { digest, offset, length, any_form };
         match node.read_blob(request).await {
             Ok(read) => {
                 let read = read.into_inner();
@@ -132,11 +133,11 @@ impl Peers for Neighbours {
     fn read<'a>(
         &'a self,
         peer: &'a Peer,
-        blob: &'a Digest,
+        wanted: &'a Wanted,
         at: u64,
         length: u64,
     ) -> BoxFuture<'a, Result<Part, PeerError>> {
-        self.part_of(peer, blob, at, length).boxed()
+        self.part_of(peer, wanted, at, length).boxed()
     }
 
     fn ended(&self, blob: &Digest, found: bool) {

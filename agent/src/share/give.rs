@@ -65,10 +65,11 @@ impl Blobs for Giver {
     ) -> Result<tonic::Response<ReadBlobResponse>, Status> {
         let node = request.extensions().get::<NodeId>().copied();
         let node = node.ok_or_else(|| Status::unauthenticated("a node must say who it is"))?;
-        let ReadBlobRequest { digest, offset, length } = request.into_inner();
+        let ReadBlobRequest { digest, offset, length, any_form } = request.into_inner();
         let digest = digest.parse().map_err(|error: shoal_image::DigestError| {
             Status::invalid_argument(error.to_string())
         })?;
+        let digest = self.images.meant_blob(digest, any_form);
         let given = self.images.give_part(node, &digest, offset, length).await;
         let given = given.map_err(|error| Status::internal(error.to_string()))?;
         let Some(Given { part, turn }) = given else {

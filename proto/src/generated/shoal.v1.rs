@@ -12325,6 +12325,9 @@ pub struct ReadBlobRequest {
     /// Bytes; no more than 1 MiB are sent at once.
     #[prost(uint64, tag = "3")]
     pub length: u64,
+    /// The digest is a layer's own: whichever blob holds it on that node is meant.
+    #[prost(bool, tag = "4")]
+    pub any_form: bool,
 }
 impl ::prost::Name for ReadBlobRequest {
     const NAME: &'static str = "ReadBlobRequest";

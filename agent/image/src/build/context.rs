@@ -172,19 +172,19 @@ pub(super) fn extract(store: &Inner, packed: impl Read, stop: &Stop) -> io::Resu
     let staging = store.content.staging().map_err(io::Error::other)?;
     let root = staging.path().join("files");
     std::fs::create_dir(&root)?;
-    extract_to(store, packed, &root, stop)?;
+    extract_to(store, decompress(packed).map_err(io::Error::other)?, &root, stop)?;
     staged(staging, &root)
 }
 
-/// The same into a folder that is there, over what is in it.
+/// The same for a plain one, into a folder that is there, over what is in it.
 pub(super) fn extract_to(
     store: &Inner,
-    packed: impl Read,
+    plain: impl Read,
     root: &Path,
     stop: &Stop,
 ) -> io::Result<()> {
     // However short it is, it can hold zeros for hours.
-    let plain = stop.around(decompress(packed).map_err(io::Error::other)?);
+    let plain = stop.around(plain);
     let mut archive = Archive::new(BufReader::with_capacity(PIECE, plain));
     let extracted = extract_files(&mut archive, root).map(drop).map_err(LayerError::from);
     extracted.map_err(|error| match error.local().is_some_and(is_full) {

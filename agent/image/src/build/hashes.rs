@@ -15,9 +15,9 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{Stat, fstat, fstatfs};
+use rustix::fs::{Stat, fstat};
 use sha2::{Digest as _, Sha256};
-use shoal_files::{Attributes, Folder, has_holes, next_data};
+use shoal_files::{Attributes, Folder, has_holes, next_data, tells_changes};
 
 use super::stop::Stop;
 
@@ -28,9 +28,6 @@ const MOST: usize = 200_000;
 const RECENT: Duration = Duration::from_secs(2);
 const PIECE: usize = 128 << 10;
 static ZEROS: [u8; PIECE] = [0; PIECE];
-/// File systems that change `ctime` with every write, also by a mapping: ext2 to ext4, XFS, btrfs (statfs(2)). In tmpfs
-/// mappings don't; of others' files it is not known who changes them, and where.
-const TELLING: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
 
 /// SHA-256 of a file's content and attributes.
 pub(super) type Sum = [u8; 32];
@@ -152,11 +149,6 @@ pub(super) fn of_folder(folder: &Folder, attributes: Option<&mut Attributes>) ->
         add_attributes(&mut hasher, folder, attributes)?;
     }
     Ok(hasher.finalize().into())
-}
-
-#[allow(clippy::unnecessary_cast)] // they differ between machines
-fn tells_changes(file: &File) -> io::Result<bool> {
-    Ok(TELLING.contains(&(fstatfs(file)?.f_type as u32)))
 }
 
 /// Pieces with their places, without those that are zeros alone: holes and zeros are the same, and cost next to nothing.

@@ -8,20 +8,21 @@ use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{FileType, fremovexattr};
 use sha2::{Digest as _, Sha256};
-use shoal_files::{Attributes, Folder, Walk, kind};
+use shoal_files::{Attributes, Entry, Folder, Walk, kind};
 use shoal_proto::v1::{KeptFiles, ListedFile};
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 
 use super::context::{Opened, extract_to, receive};
 use super::report::Report;
-use crate::remove::{remove_file, remove_tree};
+use crate::remove::remove_tree;
 use crate::store::{Held, Inner, boot};
 
 const FILES: &str = "files";
@@ -40,6 +41,21 @@ pub struct Listed {
     pub files: mpsc::Receiver<Vec<ListedFile>>,
     /// All that is no regular file, and those files that he is told are missing.
     pub archive: Box<dyn AsyncRead + Send + Unpin>,
+}
+
+/// The node's copy of one.
+struct Mirror {
+    held: Held,
+    store: Arc<Inner>,
+}
+
+impl Drop for Mirror {
+    fn drop(&mut self) {
+        // Half of one is of no use, and may be what has filled the disk.
+        if !self.held.path.join(VERSIONS).exists() {
+            let _ = self.store.content.janitor().discard(&self.held.path.join(FILES));
+        }
+    }
 }
 
 #[derive(Default)]
@@ -89,14 +105,14 @@ impl List {
                 }
                 (FileType::Directory, _) => {
                     walk.leave();
-                    remove_tree(&root.join(&entry.path))?;
+                    remove_tree(&by_folder(&entry))?;
                 }
                 (FileType::RegularFile, Some(Item { number, version: Some(version), .. }))
                     if versions.get(&path) == Some(version) =>
                 {
                     kept[number / 8] |= 1 << (number % 8);
                 }
-                _ => remove_file(&root.join(&entry.path))?,
+                _ => fs::remove_file(by_folder(&entry))?,
             }
         }
         Ok(kept)
@@ -110,6 +126,11 @@ impl List {
         }
         fs::write(copy.join(VERSIONS), bytes)
     }
+}
+
+/// A short path of an entry: its own may be as long as paths can be, without that of the copy.
+fn by_folder(entry: &Entry) -> PathBuf {
+    Path::new(&format!("/proc/self/fd/{}", entry.folder.as_fd().as_raw_fd())).join(&entry.name)
 }
 
 /// The versions of a copy's files by their paths. They are gone from the disk then: the copy is about to change.
@@ -136,15 +157,17 @@ pub(super) async fn open(
     while let Some(files) = listed.files.recv().await {
         files.iter().for_each(|file| list.add(file));
     }
-    let copy: Held = store.hold_context(&listed.name).await.map_err(io::Error::other)?;
+    let held = store.hold_context(&listed.name).await.map_err(io::Error::other)?;
+    let copy = Mirror { held, store: Arc::clone(store) };
     // The threads have the copy, not this: they may outlast a build that is stopped.
-    let compare = store.spawn(move |_| list.compare(&copy.path).map(|kept| (list, copy, kept)));
+    let compare =
+        store.spawn(move |_| list.compare(&copy.held.path).map(|kept| (list, copy, kept)));
     let (list, copy, bits) = compare.await.map_err(io::Error::other)??;
     report.kept(KeptFiles { context: context.to_owned(), bits }).await;
     receive(store, listed.archive, move |store, archive, stop| {
-        let root = copy.path.join(FILES);
+        let root = copy.held.path.join(FILES);
         extract_to(store, archive, &root, stop)?;
-        list.keep_versions(&copy.path)?;
+        list.keep_versions(&copy.held.path)?;
         Ok(Opened::of(Folder::at(&root)?, Some(Arc::new(copy))))
     })
     .await

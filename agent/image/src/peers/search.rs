@@ -223,7 +223,7 @@ impl Search {
 
     /// What a node gives; nothing when it is not asked any more.
     async fn read(&self, peer: &Peer, at: u64, length: u64) -> Option<Part> {
-        let read = self.peers.read(peer, &self.wanted.blob, at, length);
+        let read = self.peers.read(peer, &self.wanted, at, length);
         let silent = || Err(PeerError::Failed("it does not answer".to_owned()));
         let (reason, time) = match timeout(SILENCE, read).await.unwrap_or_else(|_| silent()) {
             Ok(part) if part.data.len() as u64 <= length => {

@@ -12,7 +12,7 @@ use crate::layer::{Expected, Feed, LayerError};
 use crate::manifest::Blob;
 use crate::progress::{Counter, LayerState, Row};
 use crate::store::{Inner, Lease};
-use crate::supply::Supply;
+use crate::supply::{MOST_SPOILT, Supply};
 
 /// Pieces of a transfer between the network and the disk; each is some 10 to 100 KiB.
 const PIECES: usize = 32;
@@ -45,7 +45,7 @@ pub(super) async fn fetch(
             _ if !begun => {}
             Some(Err(IntakeError::Content(_))) if supply.distrust(&blob.digest, &mut doubts) => {}
             Some(Err(IntakeError::Other(error @ ImageError::Nowhere(_)))) => {
-                let has_come = in_any_form(store, supply, diff_id, &row.counter()).await;
+                let has_come = in_any_form(store, supply, diff_id, &row.counter()).await?;
                 return if has_come { Ok(()) } else { Err(error) };
             }
             Some(Err(IntakeError::Other(error))) => return Err(error),
@@ -104,21 +104,28 @@ async fn in_any_form(
     supply: &Supply,
     diff_id: &Digest,
     counter: &Counter,
-) -> bool {
-    let Some(search) = supply.search_layer(diff_id).await else { return false };
-    let Some(size) = search.size().await else { return false };
-    counter.rewind(0);
-    let (feed, source) = mpsc::channel(PIECES);
-    let lease = Lease::new(store, vec![diff_id.clone()]);
-    let expected = Expected { blob: None, diff_id: Some(diff_id.clone()) };
-    let unpacking = unpack(store, source, expected, lease);
-    search.blob(size, &feed, counter).await;
-    drop(feed);
-    let has_come = matches!(unpacking.await, Ok(Ok(())));
-    if has_come {
-        counter.set(LayerState::Done);
+) -> Result<bool, ImageError> {
+    for _ in 0..MOST_SPOILT {
+        let Some(search) = supply.search_layer(diff_id).await else { break };
+        let Some(size) = search.size().await else { break };
+        counter.rewind(0);
+        let (feed, source) = mpsc::channel(PIECES);
+        let lease = Lease::new(store, vec![diff_id.clone()]);
+        let expected = Expected { blob: None, diff_id: Some(diff_id.clone()) };
+        let unpacking = unpack(store, source, expected, lease);
+        search.blob(size, &feed, counter).await;
+        drop(feed);
+        match unpacking.await {
+            Ok(Ok(())) => {
+                counter.set(LayerState::Done);
+                return Ok(true);
+            }
+            Ok(Err(IntakeError::Other(error))) => return Err(error),
+            Ok(Err(IntakeError::Content(LayerError::Stopped))) | Err(_) => break,
+            Ok(Err(IntakeError::Content(_))) => drop(search.blame().await),
+        }
     }
-    has_come
+    Ok(false)
 }
 
 /// Has a thread put what comes into the store. `lease`: of what is known of it before.

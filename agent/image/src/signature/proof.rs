@@ -93,7 +93,12 @@ pub(super) async fn at_nodes(
     keys: &[PublicKey],
 ) -> Option<Proof> {
     let peers = store.peers.get()?;
-    let wanted = Wanted { blob: name(manifest), manifest: Some(manifest.clone()), is_last: false };
+    let wanted = Wanted {
+        blob: name(manifest),
+        manifest: Some(manifest.clone()),
+        is_last: false,
+        any_form: false,
+    };
     let _search = Search { peers: &**peers, blob: &wanted.blob };
     let look = async {
         let mut avoid: BTreeSet<_> = store.shunned.now();
@@ -105,7 +110,7 @@ pub(super) async fn at_nodes(
             for node in nodes {
                 // Some have the image from before a signature was needed, or know other keys.
                 avoid.insert(node.node);
-                let Ok(part) = peers.read(&node, &wanted.blob, 0, LONGEST).await else { continue };
+                let Ok(part) = peers.read(&node, &wanted, 0, LONGEST).await else { continue };
                 let proof = json::read::<Proof>(&part.data).ok();
                 if let Some(proof) = proof.filter(|proof| proof.is_of(manifest, keys)) {
                     return Some(proof);

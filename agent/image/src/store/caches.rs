@@ -25,7 +25,7 @@ use crate::error::ImageError;
 
 /// Says what it is called.
 const NAME: &str = "name";
-/// Marks the time of the last use.
+/// Marks the time of the last use; its ending is the number of the folder that it is about.
 const USED: &str = "used";
 /// What a new one is called until it has its place.
 const FILES: &str = "files";
@@ -200,10 +200,10 @@ impl Inner {
             let folder = root.join(&id);
             let numbers = names(&folder)?.into_iter().filter_map(|name| name.parse::<usize>().ok());
             let time = |path: &Path| fs::metadata(path).and_then(|found| found.modified()).ok();
-            let used = time(&folder.join(USED)).unwrap_or(SystemTime::UNIX_EPOCH);
             let name = fs::read_to_string(folder.join(NAME)).unwrap_or_default();
             for number in numbers {
                 let path = folder.join(number.to_string());
+                let used = time(&use_mark(&path)).unwrap_or(SystemTime::UNIX_EPOCH);
                 found.push(CachedFolder {
                     id: if number == 0 { id.clone() } else { format!("{id}-{number}") },
                     name: name.clone(),
@@ -225,7 +225,22 @@ impl Inner {
         until: Option<SystemTime>,
         keep_bytes: u64,
     ) -> Result<(Vec<String>, u64), ImageError> {
-        let folders = self.cached_folders()?;
+        self.prune_folders(self.cached_folders()?, until, keep_bytes)
+    }
+
+    /// Removes the copies of contexts that no build has now: they can be had again. Returns the bytes that they held.
+    pub(crate) fn drop_contexts(&self) -> u64 {
+        let mut folders = self.cached_folders().unwrap_or_default();
+        folders.retain(|folder| folder.is_context);
+        self.prune_folders(folders, None, 0).map_or(0, |(_, freed)| freed)
+    }
+
+    fn prune_folders(
+        &self,
+        folders: Vec<CachedFolder>,
+        until: Option<SystemTime>,
+        keep_bytes: u64,
+    ) -> Result<(Vec<String>, u64), ImageError> {
         let mut total: u64 = folders.iter().map(|folder| folder.size).sum();
         let (mut removed, mut freed) = (Vec::new(), 0);
         for folder in folders {
@@ -258,13 +273,17 @@ impl Inner {
     }
 }
 
+fn use_mark(folder: &Path) -> PathBuf {
+    folder.with_file_name(USED).with_extension(folder.file_name().unwrap_or_default())
+}
+
 /// Marks that one is used, and puts it in its place if it is new.
 fn place(folder: &Path, path: &Path, name: &str, new: Option<&Staging>) -> std::io::Result<()> {
     fs::create_dir_all(folder)?;
     if !folder.join(NAME).exists() {
         fs::write(folder.join(NAME), name)?;
     }
-    fs::write(folder.join(USED), "")?;
+    fs::write(use_mark(path), "")?;
     match new {
         Some(new) => fs::rename(new.path().join(FILES), path),
         None => Ok(()),

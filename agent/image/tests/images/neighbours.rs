@@ -48,20 +48,26 @@ async fn a_layer_is_passed_on_in_the_form_that_a_node_has_it_in() {
     if no_root() {
         return;
     }
-    let (server, network) = (Server::start().await, Network::new());
-    let [earlier, wanted] =
-        [Packed::Zstd, Packed::Gzip].map(|packed| image(&[layer(&[("file", "text")], packed)]));
-    server.push("earlier", "1", &earlier);
-    server.push("app", "1", &wanted);
-    let name = reference(&format!("{}@{}", server.name("app"), wanted.digest()));
-    let first = network.node(1).await;
-    first.pull(&reference(&server.name("earlier:1"))).await.unwrap();
-    first.pull(&name).await.unwrap();
-    network.tell(&first, &[wanted.digest()]);
-    drop(server);
-    let second = network.node(2).await;
-    assert_eq!(second.pull(&name).await.unwrap(), wanted.id());
-    assert_eq!(second.store.verify(None).await.unwrap(), []);
+    // A plain layer's blob has the layer's own digest.
+    for forms in [[Packed::Zstd, Packed::Gzip], [Packed::Gzip, Packed::Plain]] {
+        let (server, network) = (Server::start().await, Network::new());
+        let [earlier, wanted] = forms.map(|packed| image(&[layer(&[("file", "text")], packed)]));
+        server.push("earlier", "1", &earlier);
+        server.push("app", "1", &wanted);
+        let name = reference(&format!("{}@{}", server.name("app"), wanted.digest()));
+        let first = network.node(1).await;
+        first.pull(&reference(&server.name("earlier:1"))).await.unwrap();
+        first.pull(&name).await.unwrap();
+        network.tell(&first, &[wanted.digest()]);
+        let named = shoal_image::Digest::of(&wanted.layers[0].blob);
+        let given =
+            first.store.give_part(first.id, &first.store.meant_blob(named, false), 0, 1).await;
+        assert!(given.unwrap().is_none(), "who names a blob gets no other");
+        drop(server);
+        let second = network.node(2).await;
+        assert_eq!(second.pull(&name).await.unwrap(), wanted.id());
+        assert_eq!(second.store.verify(None).await.unwrap(), []);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -174,7 +174,7 @@ impl Peers for Link {
     fn read<'a>(
         &'a self,
         peer: &'a Peer,
-        blob: &'a Digest,
+        wanted: &'a Wanted,
         at: u64,
         length: u64,
     ) -> BoxFuture<'a, Result<Part, PeerError>> {
@@ -193,7 +193,8 @@ impl Peers for Link {
                 }
                 Faith::Good | Faith::Wrong => {}
             }
-            let given = store.give_part(self.own, blob, at, length).await;
+            let blob = store.meant_blob(wanted.blob.clone(), wanted.any_form);
+            let given = store.give_part(self.own, &blob, at, length).await;
             let given = given.map_err(|error| PeerError::Failed(error.to_string()))?;
             let mut part = given.ok_or(PeerError::Missing)?.part;
             // Documents are checked at once: a layer is not before its end.

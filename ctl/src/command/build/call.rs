@@ -71,10 +71,10 @@ impl Attempt<'_> {
         let (failed, failure) = oneshot::channel();
         let (answer, answers) = std::sync::mpsc::channel();
         if self.sent {
-            let contexts = self.contexts.clone();
+            let (contexts, is_fresh) = (self.contexts.clone(), self.spec.no_cache);
             // Nobody waits for it: who presses Ctrl-C while standard input says nothing is done.
             thread::spawn(move || {
-                if let Err(error) = pack::send(&contexts, &requests, &answers) {
+                if let Err(error) = pack::send(&contexts, &requests, &answers, is_fresh) {
                     // Gone: the build is over anyway.
                     let _ = failed.send(error);
                 }
@@ -115,6 +115,10 @@ impl Attempt<'_> {
 
     fn request(&self) -> anyhow::Result<BuildSpec> {
         let mut spec = self.spec.clone();
+        // One reader, wherever the agent is. What is wrong with the file that one tells, if the build needs the folder.
+        if let Some(Source::Folder(held)) = self.contexts.get("") {
+            spec.ignore = spec.ignore.or_else(|| held.rules().ok());
+        }
         for (name, source) in self.contexts {
             let context = source.wire(self.sent)?;
             match name.as_str() {

@@ -81,6 +81,18 @@ impl Held {
         Source::Folder(Arc::new(Self { ignore: script.ignore.clone(), ..self }))
     }
 
+    /// What is left out of it, as `.dockerignore` says it.
+    pub(super) fn rules(&self) -> anyhow::Result<String> {
+        let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+        let own = || match self.folder.regular_of_host(".dockerignore".as_ref(), how) {
+            Ok(file) => limited(file.ok_or_else(|| io::Error::other("it is no regular file"))?),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+            Err(error) => Err(error),
+        };
+        let text = self.ignore.clone().map_or_else(own, Ok);
+        text.with_context(|| format!("can't read {}/.dockerignore", self.path.display()))
+    }
+
     /// What an agent elsewhere knows it by.
     fn name(&self) -> String {
         let path = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());

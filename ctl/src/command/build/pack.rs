@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 use std::sync::mpsc::Receiver;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{anyhow, bail};
 use rustix::fs::FileType;
 use shoal_dockerfile::{Ignore, Matches};
 use shoal_files::{Entry, Packer, Walk, kind};
@@ -13,7 +13,7 @@ use shoal_proto::v1::build_request::Request;
 use shoal_proto::v1::{BuildRequest, ContextArchive, ContextList, KeptFiles, ListedFile};
 use tokio::sync::mpsc::Sender;
 
-use super::context::{Contexts, Held, Source, limited};
+use super::context::{Contexts, Held, Source};
 use super::list::{Kept, listed};
 
 /// Bytes in one message.
@@ -21,7 +21,8 @@ const CHUNK: usize = 128 << 10;
 /// Entries of a list in one message: paths have up to 4 KiB.
 const LISTED: usize = 500;
 
-/// Sends those that the agent doesn't get itself, one after the other. `answers`: the agent's, to lists. It blocks.
+/// Sends those that the agent doesn't get itself, one after the other. `answers`: the agent's, to lists.
+/// `is_fresh`: nothing counts that it has from earlier builds. It blocks.
 ///
 /// # Errors
 /// One of them can't be read. That the agent wants no more is none: it says why.
@@ -29,11 +30,12 @@ pub(super) fn send(
     contexts: &Contexts,
     requests: &Sender<BuildRequest>,
     answers: &Receiver<KeptFiles>,
+    is_fresh: bool,
 ) -> anyhow::Result<()> {
     for (name, source) in contexts {
         let mut messages = Messages { context: name, requests, buffer: Vec::with_capacity(CHUNK) };
         let sent = match source {
-            Source::Folder(held) => folder(held, &mut messages, answers),
+            Source::Folder(held) => folder(held, &mut messages, answers, is_fresh),
             Source::Archive(archive) => match archive.take() {
                 Some(mut archive) => whole(&mut archive, &mut messages),
                 None => bail!("standard input can be read once; build again for another output"),
@@ -64,6 +66,7 @@ fn folder(
     held: &Held,
     messages: &mut Messages<'_>,
     answers: &Receiver<KeptFiles>,
+    is_fresh: bool,
 ) -> anyhow::Result<()> {
     let ignore = ignored(held)?;
     let mut send = || {
@@ -73,9 +76,10 @@ fn folder(
             Ok(())
         })?;
         messages.list(&list)?;
-        let kept = Kept::of(list, &answers.recv().map_err(|_| ErrorKind::BrokenPipe)?);
+        let answer = answers.recv().map_err(|_| ErrorKind::BrokenPipe)?;
+        let kept = Kept::of(&list, &if is_fresh { KeptFiles::default() } else { answer });
         let mut packer = Packer::new(&mut *messages);
-        each(held, &ignore, |entry| match kept.has(entry) {
+        each(held, &ignore, |entry| match kept.has(entry)? {
             true => Ok(()),
             false => packer.add_entry(&entry.path, entry),
         })?;
@@ -88,14 +92,7 @@ fn folder(
 }
 
 fn ignored(held: &Held) -> anyhow::Result<Ignore> {
-    let own = || match held.folder.file_of_host(".dockerignore".as_ref()) {
-        Ok(Some(file)) => limited(file),
-        Ok(None) => Ok(String::new()),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-        Err(error) => Err(error),
-    };
-    let text = held.ignore.clone().map_or_else(own, Ok);
-    let text = text.with_context(|| format!("can't read {}/.dockerignore", held.path.display()))?;
+    let text = held.rules()?;
     Ignore::parse(".dockerignore", &text).map_err(|errors| anyhow!("{errors}"))
 }
 
@@ -233,7 +230,7 @@ mod tests {
             ("more".to_owned(), archive("two")),
         ]);
         let (_, answers) = std::sync::mpsc::channel();
-        send(&contexts, &sender, &answers).unwrap();
+        send(&contexts, &sender, &answers, false).unwrap();
         drop(sender);
         let mut sent = Vec::new();
         while let Some(message) = messages.blocking_recv() {
@@ -242,7 +239,7 @@ mod tests {
         }
         let part = |name: &str, data: &str| (name.to_owned(), data.as_bytes().to_vec());
         assert_eq!(sent, [part("", "one"), part("", ""), part("more", "two"), part("more", "")]);
-        let again = send(&contexts, &tokio::sync::mpsc::channel(8).0, &answers).unwrap_err();
+        let again = send(&contexts, &tokio::sync::mpsc::channel(8).0, &answers, false).unwrap_err();
         assert!(again.to_string().contains("can be read once"));
     }
 }
