@@ -1,12 +1,13 @@
 # Two commands do all the set-up: `make demo` and `make test`. The rest is below.
 
-.PHONY: help demo demo-down test field kills escapes test-package sim fuzz lint bench proto picture package install uninstall
+.PHONY: help demo demo-down test field dockerfiles kills escapes test-package sim fuzz lint bench proto picture package install uninstall
 
 help:
 	@echo "make demo          build, start a cluster of one node, deploy the example, show it working"
 	@echo "make demo-down     take the demo away"
 	@echo "make test          run all tests"
 	@echo "make field         deploy all compose files of others, and compare what their containers see with the model"
+	@echo "make dockerfiles   build projects in C, Rust, Python and JavaScript, also with Docker and podman, and compare the images"
 	@echo "make kills         kill pulls, pushes, commits and builds at many moments, and check the store each time"
 	@echo "make escapes       try known escapes from containers, also where defences are taken away"
 	@echo "make test-package  install, upgrade and remove the package in a Debian made on the spot"
@@ -31,6 +32,9 @@ test:
 
 field:
 	@SHOAL_FIELD=1 scripts/test.sh field::
+
+dockerfiles:
+	@scripts/dockerfiles.sh
 
 kills:
 	@SHOAL_KILLS=300 scripts/test.sh killing:: builds::an_agent_that_is_killed

@@ -63,3 +63,14 @@ cargo_tool() {
 }
 
 host_triple() { rustc -vV | sed -n 's/^host: //p'; }
+
+# debian ROOT OPTION…: makes the smallest system of the mirror and the release that this host is of.
+debian() {
+    local mirror release log
+    read -r mirror release < <(apt-get indextargets --format '$(REPO_URI) $(CODENAME) $(COMPONENT)' \
+        'Created-By: Packages' | sed -n 's/^\(.*\) main$/\1/p' | grep -v -e '-security' -e '-updates' | head -1)
+    say "making a Debian: $release of $mirror"
+    as_root rm -rf "$1"
+    log=$(as_root debootstrap --variant=minbase "${@:2}" "$release" "$1" "$mirror" 2>&1) ||
+        { tail <<<"$log" >&2; fail "there is no Debian, see above"; }
+}

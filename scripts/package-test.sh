@@ -12,13 +12,7 @@ base=$work/debian root=$work/root
 mkdir -p "$work"
 
 if ! [ -e "$base/made" ]; then
-    # The mirror and the release that this host is of.
-    read -r mirror release < <(apt-get indextargets --format '$(REPO_URI) $(CODENAME) $(COMPONENT)' \
-        'Created-By: Packages' | sed -n 's/^\(.*\) main$/\1/p' | grep -v -e '-security' -e '-updates' | head -1)
-    say "making a Debian: $release of $mirror"
-    as_root rm -rf "$base"
-    as_root debootstrap --variant=minbase --include=systemd,nftables "$release" "$base" "$mirror" >"$work/log" 2>&1 ||
-        { tail "$work/log" >&2; fail "there is no Debian to install into, see above"; }
+    debian "$base" --include=systemd,nftables
     as_root touch "$base/made"
 fi
 say "packing two versions"

@@ -153,6 +153,31 @@ fn archives_go_to_other_engines_and_back() {
     assert_eq!(done.code, Some(0), "{done}");
 }
 
+/// Only by `make dockerfiles`, which makes their bases and packages.
+#[test]
+fn projects_are_the_same_images_whoever_builds_them() {
+    const MIRROR: &str = "203.0.113.9";
+    let _turn = turn();
+    let Ok(made) = std::env::var("SHOAL_DOCKERFILES") else { return };
+    let (agent, docker) = (Agent::start(), Docker::start().expect("it is compared with"));
+    let (mirror, served) = (format!("{MIRROR}:8000"), format!("{made}/mirror"));
+    let serve = ["httpd", "-f", "-p", &mirror, "-h", &served];
+    let _mirrors =
+        [&agent.host, &docker.host].map(|host| host.start_beyond(MIRROR, "busybox", &serve));
+    let folder = tempfile::Builder::new().prefix("shoal-podman-").tempdir().unwrap();
+    let podman = format!(
+        "podman --root {0}/root --runroot {0}/run --tmpdir {0}/tmp --storage-driver overlay --events-backend none --cgroup-manager cgroupfs",
+        folder.path().display()
+    );
+    let projects = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/projects");
+    // What podman mounts goes with it.
+    let mut compare = docker.host.command("unshare");
+    compare.args(["-m", "bash", &format!("{projects}/compare.sh")]).current_dir(folder.path());
+    compare.env("X", engine_of(&agent).program()).env("D", docker.engine().program());
+    compare.envs([("P", &*podman), ("PROJECTS", projects), ("MADE", &made), ("MIRROR", &mirror)]);
+    assert!(compare.status().unwrap().success(), "see above");
+}
+
 /// All of them together are to take two minutes at the most.
 fn slowest(cases: &[Case], docker: &[Answer], shoal: &[Answer]) -> String {
     let took = docker.iter().zip(shoal).map(|(docker, shoal)| docker.took.max(shoal.took));

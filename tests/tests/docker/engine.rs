@@ -104,7 +104,7 @@ impl Engine {
 
 /// A daemon on a host of its own.
 pub(super) struct Docker {
-    _host: Host,
+    pub(super) host: Host,
     dir: tempfile::TempDir,
     daemon: Child,
     /// Of its containers.
@@ -136,7 +136,7 @@ impl Docker {
         let mut command = host.command("unshare");
         command.args(["-m", "--propagation", "private", "sh", "-c", &script]).stdin(Stdio::null());
         let daemon = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
-        let docker = Self { _host: host, dir, daemon, cgroup };
+        let docker = Self { host, dir, daemon, cgroup };
         let begun = Instant::now();
         while docker.engine().run("$X version").code != Some(0) {
             if begun.elapsed() > START * patience() {
