@@ -77,6 +77,9 @@ volumes() {
 docker() {
     # Docker is made of programs in Go, which take much of their time to save memory: there is enough.
     export GOGC=400
+    # It looks at its own cgroup to see whether swap can be limited, and the root has no limits.
+    echo +memory >/sys/fs/cgroup/cgroup.subtree_control
+    mkdir /sys/fs/cgroup/tests && echo $$ >/sys/fs/cgroup/tests/cgroup.procs
     SHOAL_DOCKER_CASES=$* /tests/agents --nocapture docker::fingers || stop "something differs from Docker"
 }
 

@@ -107,7 +107,9 @@ pack_tests() {
     put "$containers" /tests/containers
     put "$agents" /tests/agents
     cp target/test-images/hello.tar examples/hello/compose.yml "$root/tests/"
-    mkdir -p "$root/etc/apparmor.d" && cp -r /etc/apparmor.d/abi "$root/etc/apparmor.d/"
+    mkdir -p "$root"/etc/apparmor{,.d} && cp -r /etc/apparmor.d/abi "$root/etc/apparmor.d/"
+    # The parser says that it is missing, which Docker takes for its version.
+    touch "$root/etc/apparmor/parser.conf"
     printf 'root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n' >"$root/etc/passwd"
     printf 'root:x:0:\nnogroup:x:65534:\n' >"$root/etc/group"
     printf '127.0.0.1 localhost\n' >"$root/etc/hosts"

@@ -127,12 +127,14 @@ fn fingers_that_know_docker_are_right() {
     let mut wrong = 0;
     for (((name, commands), docker), shoal) in cases.into_iter().zip(docker).zip(shoal) {
         let is_same = docker.is_as(&shoal);
-        if is_same == expected.contains(name) {
-            let what =
-                if is_same { "the same again: take it from expected.txt" } else { "differs" };
-            eprintln!("--- {name}: {what}\n{commands}\nDocker: {docker}\nShoal: {shoal}");
-            wrong += 1;
-        }
+        let what = match (is_same, expected.contains(name)) {
+            _ if shoal.is_misspelt() => "a shell can't read it",
+            (true, true) => "the same again: take it from expected.txt",
+            (false, false) => "differs",
+            (true, false) | (false, true) => continue,
+        };
+        eprintln!("--- {name}: {what}\n{commands}\nDocker: {docker}\nShoal: {shoal}");
+        wrong += 1;
     }
     assert_eq!(wrong, 0, "cases, see above");
 }

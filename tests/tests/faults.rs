@@ -22,7 +22,11 @@ fn writers(cluster: &Managers) -> Writers {
 fn progress(writers: &Writers, count: usize, what: &str) {
     let before = writers.count();
     let began = Instant::now();
-    until(what, || writers.count(), |now| *now >= before + count);
+    // However long they take: it fails when they stand still.
+    let mut seen = before;
+    while seen < before + count {
+        seen = until(what, || writers.count(), |now| *now > seen);
+    }
     println!("{what}: {count} writes after {:.2} s", began.elapsed().as_secs_f64());
 }
 

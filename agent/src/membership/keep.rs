@@ -191,6 +191,11 @@ impl Keeper<'_> {
             }
             (old, new) => {
                 let key = self.role.data_key().filter(|_| new.is_some());
+                if new.is_none() {
+                    // A manager takes a while to stop, and the node says that it is a worker meanwhile: that has to hold if
+                    // it is killed now.
+                    issued.certificate.store(self.folder.path(), None)?;
+                }
                 if old.is_some() {
                     self.role.stop_manager().await;
                 }

@@ -34,6 +34,11 @@ impl Answer {
         (self.code, &self.out) == (other.code, &other.out)
     }
 
+    /// Whether a shell could not read the commands: then two engines are alike without having been asked anything.
+    pub(super) fn is_misspelt(&self) -> bool {
+        self.err.contains("syntax error") || self.err.contains("command not found")
+    }
+
     /// One that was given before.
     pub(super) fn known(code: i32, out: String) -> Self {
         Self { code: Some(code), out, err: String::new(), took: Duration::ZERO }

@@ -4,7 +4,9 @@ set -eu -o pipefail
 classic() { DOCKER_BUILDKIT=0 $D "$@"; }
 buildkit() { DOCKER_BUILDKIT=1 $D "$@"; }
 shoal() { $X "$@"; }
-podman() { command $P "$@"; }
+podman() { CONTAINERS_CONF=$PWD/podman.conf command $P "$@"; }
+# Its own limits are higher than some hosts allow.
+printf '[containers]\ndefault_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]\n' >podman.conf
 build() { "$1" build --network host --build-arg "MIRROR=$MIRROR" "${@:2}" >log 2>&1 || { cat log >&2; false; }; }
 
 bases=(gcc rust python node)
