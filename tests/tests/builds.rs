@@ -173,6 +173,61 @@ fn from_afar_only_what_has_changed_is_sent() {
     assert_eq!(seen, "BZh\nDockerfile\ndeep\nnew\n1048576\n");
     shop.agent.must(&["build", "prune", "-af"]);
     assert!(build() > 1 << 20);
+
+    shop.write("Dockerfile", "FROM busybox\nCOPY deep /app/\n");
+    shop.write("token", "for this build alone");
+    let secret = format!("id=token,src={context}/token");
+    let mut ctl = Command::new(shoal_tests::binary("ctl"));
+    let built = ctl.args(["--host", &far.address, "build", "--secret", &secret, &context]).output();
+    assert!(built.as_ref().unwrap().status.success(), "{built:?}");
+    let cache = shop.agent.dir().join("data/images/build").display().to_string();
+    let copies = || shop.agent.host.run("find", &[&cache, "-name", "token"]);
+    until("no secret stays", copies, String::is_empty);
+}
+
+#[test]
+fn steps_that_begin_early_use_up_no_memory() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let shop = Shop::new();
+    shop.write("file", "");
+    let large = "ARG A=$A$A\n".repeat(15) + "ENV B=$A C=$A D=$A E=$A F=$A G=$A H=$A I=$A\n";
+    let copies = "COPY --link file /\n".repeat(100);
+    shop.build_as(spec(&format!("FROM busybox\nARG A=0123456789abcdef\n{large}{copies}")));
+    let status = fs::read_to_string(format!("/proc/{}/status", shop.agent.pid())).unwrap();
+    let most = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    let kilobytes: u64 = most.trim_end_matches("kB").trim().parse().unwrap();
+    assert!(kilobytes < 400 << 10, "{most}");
+}
+
+#[test]
+fn a_dockerfile_takes_few_threads_and_descriptors_whatever_it_names() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let shop = Shop::new();
+    let slow = "#!/bin/sh\ntouch ../open/$$; ls ../open | wc -l >>../counts; sleep 0.3; rm ../open/$$; echo; echo x";
+    shop.write("site/cgi-bin/slow", slow);
+    let site = shop.context().join("site").display().to_string();
+    let prepare = format!("cd {site}; mkdir open; chmod +x cgi-bin/slow");
+    let _ = shop.agent.host.run("sh", &["-ec", &prepare]);
+    let serve = ["httpd", "-f", "-p", "203.0.113.9:80", "-h", &site];
+    let _server = shop.agent.host.start_beyond("203.0.113.9", "busybox", &serve);
+    let add = |number| format!("ADD --link http://203.0.113.9/cgi-bin/slow?{number} /{number}\n");
+    let adds = format!("FROM busybox\n{}", (0..24).map(add).collect::<String>());
+    until("all is fetched", || shop.build(&adds).error, String::is_empty);
+    let counts = fs::read_to_string(format!("{site}/counts")).unwrap();
+    let most = counts.lines().map(|count| count.parse::<u32>().unwrap()).max();
+    assert!(matches!(most, Some(1..=8)), "{most:?} at a time");
+
+    (0..600).for_each(|number| shop.write(&format!("many/{number}/{number}"), ""));
+    let pid = shop.agent.pid().to_string();
+    let _ = shop.agent.host.run("prlimit", &["--nofile=400:", "--pid", &pid]);
+    shop.build("FROM busybox\nCOPY many/* /all/\n").must();
+    assert_eq!(shop.run(&["sh", "-c", "ls /all | wc -l"]), "600\n");
 }
 
 #[test]

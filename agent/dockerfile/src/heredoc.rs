@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::diagnostic::{Diagnostic, Place};
+use crate::effort::Effort;
 use crate::scope::Scope;
 use crate::shell::{self, Style};
 use crate::text::variables;
@@ -41,7 +42,7 @@ impl Marker {
             return None;
         }
         let style = Style { keep_unset: true, ..Style::new('\\') };
-        let words = |style| shell::words(name, style, &mut |_| None).ok();
+        let words = |style| shell::words(name, style, &Effort::default(), &mut |_| None).ok();
         let [name] = <[String; 1]>::try_from(words(style)?).ok()?;
         // The quotes that are lost are not the name's own.
         let quotes = |text: &str| text.matches(['\'', '"']).count();
@@ -57,7 +58,8 @@ impl Marker {
         let style =
             Style { keep_quotes: true, keep_escapes: true, keep_unset: true, ..Style::new('\\') };
         // A line whose quotes have no end has no heredocs.
-        let words = shell::words(line, style, &mut |_| None).unwrap_or_default();
+        let words =
+            shell::words(line, style, &Effort::default(), &mut |_| None).unwrap_or_default();
         words.iter().filter_map(|word| Self::read(word)).collect()
     }
 }

@@ -43,6 +43,7 @@ mod change;
 mod check;
 mod diagnostic;
 mod directive;
+mod effort;
 mod expose;
 mod flags;
 mod glob;

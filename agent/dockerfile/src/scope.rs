@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::diagnostic::{Diagnostic, Place};
+use crate::effort::Effort;
 use crate::shell::{self, Style};
 use crate::{Argument, Instruction, Kind};
 
@@ -35,6 +36,7 @@ struct Outside {
     /// Platforms, and ARG above the first FROM.
     globals: BTreeMap<String, String>,
     room: Room,
+    effort: Effort,
 }
 
 /// What is left of [`ROOM`]. Clones share it.
@@ -153,7 +155,7 @@ impl Scope {
 
     /// A text with the values of its variables, as one word.
     pub(crate) fn word(&self, text: &str, style: Style) -> Result<String, String> {
-        let mut word = shell::word(text, style, &mut self.lookup())?;
+        let mut word = shell::word(text, style, &self.outside.effort, &mut self.lookup())?;
         // It has grown piece by piece, and may be kept.
         word.shrink_to_fit();
         self.take(word.len())?;
@@ -162,7 +164,7 @@ impl Scope {
 
     /// The same, split into words.
     pub(crate) fn words(&self, text: &str, style: Style) -> Result<Vec<String>, String> {
-        let words = shell::words(text, style, &mut self.lookup())?;
+        let words = shell::words(text, style, &self.outside.effort, &mut self.lookup())?;
         self.take(words.iter().map(String::len).sum())?;
         Ok(words)
     }

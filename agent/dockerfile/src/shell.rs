@@ -3,6 +3,7 @@
 use std::str::Chars;
 
 use crate::diagnostic::shortened;
+use crate::effort::Effort;
 use crate::glob;
 
 /// Values grow by what they refer to, up to here.
@@ -43,17 +44,23 @@ impl Style {
 }
 
 /// A text as one word.
-pub(crate) fn word(text: &str, style: Style, lookup: &mut Lookup<'_>) -> Result<String, String> {
-    Ok(Lexer::new(text, style, lookup).read(None, false)?.word)
+pub(crate) fn word(
+    text: &str,
+    style: Style,
+    effort: &Effort,
+    lookup: &mut Lookup<'_>,
+) -> Result<String, String> {
+    Ok(Lexer::new(text, style, effort, lookup).read(None, false)?.word)
 }
 
 /// A text's words; values are split as well unless they are quoted.
 pub(crate) fn words(
     text: &str,
     style: Style,
+    effort: &Effort,
     lookup: &mut Lookup<'_>,
 ) -> Result<Vec<String>, String> {
-    let mut output = Lexer::new(text, style, lookup).read(None, true)?;
+    let mut output = Lexer::new(text, style, effort, lookup).read(None, true)?;
     output.plain(' ');
     Ok(output.words)
 }
@@ -79,13 +86,28 @@ impl Output {
 struct Lexer<'a, 'l> {
     rest: Chars<'a>,
     style: Style,
+    effort: &'a Effort,
     lookup: &'a mut Lookup<'l>,
     depth: usize,
 }
 
 impl<'a, 'l> Lexer<'a, 'l> {
-    fn new(text: &'a str, style: Style, lookup: &'a mut Lookup<'l>) -> Self {
-        Self { rest: text.chars(), style, lookup, depth: 0 }
+    fn new(text: &'a str, style: Style, effort: &'a Effort, lookup: &'a mut Lookup<'l>) -> Self {
+        Self { rest: text.chars(), style, effort, lookup, depth: 0 }
+    }
+
+    fn value(&mut self, name: &str) -> Result<Option<String>, String> {
+        let value = (self.lookup)(name);
+        self.effort.spend(value.as_ref().map_or(0, String::len))?;
+        Ok(value)
+    }
+
+    /// Before a pattern is looked for in a value.
+    fn compare(&self, pattern: &[glob::Token], value: &str) -> Result<(), String> {
+        match pattern.len().saturating_mul(value.len()) {
+            steps @ ..=MOST_COMPARED => self.effort.spend(steps),
+            _ => Err("the pattern and the value are too long to be compared".to_owned()),
+        }
     }
 
     fn peek(&self) -> Option<char> {
@@ -201,8 +223,9 @@ impl<'a, 'l> Lexer<'a, 'l> {
         if name.is_empty() {
             return Ok("$".to_owned());
         }
+        let value = self.value(name)?;
         let unset = || if self.style.keep_unset { format!("${name}") } else { String::new() };
-        Ok((self.lookup)(name).unwrap_or_else(unset))
+        Ok(value.unwrap_or_else(unset))
     }
 
     fn braces(&mut self) -> Result<String, String> {
@@ -212,7 +235,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
         let name = self.name();
         let operator = self.next().ok_or("${ has no } behind it")?;
         match operator {
-            '}' => match (self.lookup)(name) {
+            '}' => match self.value(name)? {
                 None if self.style.keep_unset => Ok(format!("${{{name}}}")),
                 value => Ok(value.unwrap_or_default()),
             },
@@ -230,7 +253,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
     /// `${NAME-else}`, `${NAME+then}`, `${NAME?why}`; with a colon an empty value is none.
     fn alternative(&mut self, name: &str, operator: char, colon: bool) -> Result<String, String> {
         let word = self.until('}', false)?;
-        let value = (self.lookup)(name);
+        let value = self.value(name)?;
         if value.is_none() && self.style.keep_unset {
             let colon = if colon { ":" } else { "" };
             return Ok(format!("${{{name}{colon}{operator}{word}}}"));
@@ -247,14 +270,14 @@ impl<'a, 'l> Lexer<'a, 'l> {
     /// `${NAME#beginning}`, `${NAME%end}`; doubled for the longest instead of the shortest.
     fn trimmed(&mut self, name: &str, operator: char) -> Result<String, String> {
         let written = self.until('}', true)?;
-        let value = (self.lookup)(name);
+        let value = self.value(name)?;
         if value.is_none() && self.style.keep_unset {
             return Ok(format!("${{{name}{operator}{written}}}"));
         }
         let value = value.unwrap_or_default();
         let longest = written.strip_prefix(operator);
         let mut pattern = glob::of_shell(longest.unwrap_or(&written))?;
-        comparable(&pattern, &value)?;
+        self.compare(&pattern, &value)?;
         if operator == '#' {
             let end = glob::prefix(&pattern, &value, longest.is_some()).unwrap_or(0);
             return Ok(value[end..].to_owned());
@@ -274,14 +297,14 @@ impl<'a, 'l> Lexer<'a, 'l> {
         }
         let written = self.until('/', true)?;
         let with = self.until('}', true)?;
-        let value = (self.lookup)(name);
+        let value = self.value(name)?;
         if value.is_none() && self.style.keep_unset {
             let slash = if all { "//" } else { "/" };
             return Ok(format!("${{{name}{slash}{written}/{with}}}"));
         }
         let value = value.unwrap_or_default();
         let pattern = glob::of_shell(&written)?;
-        comparable(&pattern, &value)?;
+        self.compare(&pattern, &value)?;
         glob::replace(&pattern, &value, &with, all, LARGEST).ok_or_else(too_large)
     }
 
@@ -306,13 +329,6 @@ impl<'a, 'l> Lexer<'a, 'l> {
         self.rest = rest[length..].chars();
         &rest[..length]
     }
-}
-
-fn comparable(pattern: &[glob::Token], value: &str) -> Result<(), String> {
-    if pattern.len().saturating_mul(value.len()) <= MOST_COMPARED {
-        return Ok(());
-    }
-    Err("the pattern and the value are too long to be compared".to_owned())
 }
 
 fn too_large() -> String {

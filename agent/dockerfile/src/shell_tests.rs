@@ -5,7 +5,9 @@ use super::*;
 
 fn expand(text: &str, environment: &[(&str, &str)]) -> Result<String, String> {
     let find = |name: &str| environment.iter().find(|(own, _)| *own == name);
-    word(text, Style::new('\\'), &mut |name| find(name).map(|(_, value)| (*value).to_owned()))
+    word(text, Style::new('\\'), &Effort::default(), &mut |name| {
+        find(name).map(|(_, value)| (*value).to_owned())
+    })
 }
 
 fn assert_expands(environment: &[(&str, &str)], cases: &[(&str, &str)]) {
@@ -139,7 +141,7 @@ fn words_are_split_by_spaces_that_nobody_quotes() {
         ("80${no:-80} 1", &["8080", "1"]),
         ("  ", &[]),
     ] {
-        let words = words(text, Style::new('\\'), &mut |name| {
+        let words = words(text, Style::new('\\'), &Effort::default(), &mut |name| {
             find(name).map(|(_, value)| (*value).to_owned())
         });
         assert_eq!(words.unwrap(), want, "{text}");
@@ -154,4 +156,14 @@ fn nothing_grows_or_nests_without_end() {
     assert!(expand("${A//x/yyy}", &[("A", &large)]).is_err());
     assert!(expand(&format!("${{A%{}}}", "*a".repeat(99)), &[("A", &large)]).is_err());
     assert!(expand(&"${A:-".repeat(1 << 18), &[]).unwrap_err().contains("within each other"));
+}
+
+#[test]
+fn words_that_keep_nothing_have_a_bound_on_their_work_together() {
+    let effort = Effort::default();
+    let mut lookup = |name: &str| (name == "A").then(|| "a".repeat(1 << 19));
+    let mut expand = |_| word("${N:+$A}", Style::new('\\'), &effort, &mut lookup);
+    assert_eq!(expand(0).unwrap(), "");
+    let refused = (0..1000).map(expand).find_map(Result::err).unwrap();
+    assert!(refused.contains("too much work"), "{refused}");
 }

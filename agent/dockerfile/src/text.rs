@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::diagnostic::{Diagnostic, Place};
+use crate::effort::Effort;
 use crate::scope::Scope;
 use crate::shell::{self, Style};
 
@@ -66,7 +67,7 @@ impl fmt::Debug for Text {
 /// Names of the variables in a text. What has a value can't fail, so all are found.
 pub(crate) fn variables(text: &str, style: Style) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    let found = shell::word(text, style, &mut |name| {
+    let found = shell::word(text, style, &Effort::default(), &mut |name| {
         names.insert(name.to_owned());
         Some("x".to_owned())
     });

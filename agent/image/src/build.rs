@@ -92,6 +92,11 @@ const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
 /// Folders of cache mounts and copies of contexts that nobody has used for so long go by themselves.
 const AGE: Duration = Duration::from_secs(30 * 24 * 3600);
 
+/// Pulls, downloads and clones of one build at the same time.
+const FETCHES: usize = 8;
+/// Bytes of the bases' configurations that checks look at.
+const CHECKED: usize = 4 << 20;
+
 /// What to build, of what.
 pub struct BuildRequest {
     /// As it was asked for; its contexts are below.
@@ -174,6 +179,7 @@ impl ImageStore {
                 report: report.clone(),
                 stop: Stop::default(),
                 turns: Arc::clone(&turns),
+                fetches: Semaphore::new(FETCHES),
                 twins: Arc::default(),
                 kept: Arc::default(),
                 told: Arc::clone(&told),
@@ -217,13 +223,10 @@ impl ImageStore {
             "" => USUAL[0],
             name => name,
         };
-        let keeps_git = arguments::keeps_git(spec);
         let open = contexts.into_iter().map(|(name, context)| async move {
             let opened = match context {
                 Context::Image(image) => Err(image),
-                context => {
-                    Ok(context::open(store, &name, context, keeps_git, reach, report).await?)
-                }
+                context => Ok(context::open(store, &name, context, spec, reach, report).await?),
             };
             Ok::<_, BuildError>((name, opened))
         });
@@ -244,10 +247,15 @@ impl ImageStore {
 
     /// What images say that are here already, for the checks.
     fn bases(&self, plan: &shoal_dockerfile::Plan) -> BTreeMap<usize, RunConfig> {
+        let mut read = 0;
         let config = |number: &usize| {
             let Origin::Image(name) = &plan.stages[*number].base else { return None };
+            if read > CHECKED {
+                return None;
+            }
             let id = self.inner.catalog.current().find(name).ok()??;
             let bytes = self.inner.content.read_blob(&id).ok()?;
+            read += bytes.len();
             let mut whole: RunConfig = serde_json::from_slice(&bytes).ok()?;
             match whole.remove("config") {
                 Some(serde_json::Value::Object(config)) => Some((*number, config)),

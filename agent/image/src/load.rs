@@ -3,6 +3,7 @@
 //! What an archive needs may come in any order, so its files are put aside first. Each layer is then checked and
 //! unpacked as one of a pull is, unless it is known.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
@@ -34,6 +35,8 @@ const PIECE: usize = 256 << 10;
 const MAX_FILES: usize = 200_000;
 /// Bytes of their paths and links, which are kept in memory: each may have a megabyte.
 const MAX_NAMES: usize = 16 << 20;
+/// Bytes of their manifests and configurations, as often as they are named: all are read before the first image is kept.
+const MAX_DOCUMENTS: usize = 64 << 20;
 /// Links from one file to another that are followed.
 const MAX_LINKS: usize = 8;
 
@@ -57,6 +60,8 @@ pub enum LoadError {
     Platform { wanted: Platform },
     #[error("it has more than {MAX_FILES} files, or very long names")]
     TooMany,
+    #[error("the manifests and configurations of its images have more than {} MiB together", MAX_DOCUMENTS >> 20)]
+    Documents,
     #[error(transparent)]
     Tar(#[from] TarError),
     #[error(transparent)]
@@ -157,12 +162,14 @@ impl Place {
 struct Files {
     staging: Staging,
     places: BTreeMap<Vec<u8>, Place>,
+    /// Bytes of documents that were read.
+    read: Cell<usize>,
 }
 
 impl Files {
     fn take(store: &Inner, source: Incoming) -> Result<Self, ImageError> {
         let staging = store.content.staging()?;
-        let mut files = Self { staging, places: BTreeMap::new() };
+        let mut files = Self { staging, places: BTreeMap::new(), read: Cell::new(0) };
         let plain = decompress(source).map_err(LoadError::from)?;
         let mut archive = Archive::new(BufReader::with_capacity(PIECE, plain));
         let (mut room, mut names) = (Room::new(), 0);
@@ -228,6 +235,10 @@ impl Files {
         if bytes.len() as u64 > MAX_DOCUMENT {
             let source = ManifestError::Json(format!("it is longer than {MAX_DOCUMENT} bytes"));
             return Err(LoadError::Document { what: excerpt(path), source }.into());
+        }
+        self.read.update(|read| read + bytes.len());
+        if self.read.get() > MAX_DOCUMENTS {
+            return Err(LoadError::Documents.into());
         }
         Ok(Some(bytes.into()))
     }

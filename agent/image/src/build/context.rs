@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use shoal_dockerfile::{Errors, Ignore};
 use shoal_files::Folder;
+use shoal_proto::v1::BuildSpec;
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 
+use super::arguments;
 use super::error::BuildError;
 use super::fetch;
 use super::listed::{self, Listed};
@@ -104,19 +106,19 @@ impl Opened {
     }
 }
 
-/// Opens a context; none for an image, which is for others to find. `keeps_git`: with the history of a repository.
+/// Opens a context; none for an image, which is for others to find.
 pub(super) async fn open(
     store: &Arc<Inner>,
     name: &str,
     context: Context,
-    keeps_git: bool,
+    spec: &BuildSpec,
     reach: &Reach,
     report: &Report,
 ) -> Result<Opened, BuildError> {
     match context {
         Context::Held { path, device, inode, name } => hold(&path, device, inode, &name),
         Context::Listed(folder) => {
-            let copied = listed::open(store, name, folder, report).await;
+            let copied = listed::open(store, name, folder, &spec.secrets, report).await;
             copied.map_err(|error| BuildError::Context(format!("the context's copy: {error}")))
         }
         Context::Archive(reader) => {
@@ -124,7 +126,7 @@ pub(super) async fn open(
             unpacked.map_err(|error| BuildError::Context(format!("the context's archive: {error}")))
         }
         Context::Url(url) => {
-            let fetched = fetch::context(store, &url, keeps_git, reach).await;
+            let fetched = fetch::context(store, &url, arguments::keeps_git(spec), reach).await;
             fetched.map_err(|error| BuildError::Context(format!("the context {url}: {error}")))
         }
         Context::Image(name) => Err(BuildError::Context(format!("{name} is an image"))),

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use shoal_dockerfile::{Instruction, Kind, StageState};
+use shoal_dockerfile::{Files, Instruction, Kind, StageState};
 use tokio::sync::oneshot;
 
 use super::error::BuildError;
 use super::lay::Done;
 use super::stage::{Work, is_step};
+use crate::manifest::MAX_LAYERS;
+
+/// Bytes that a step takes which has begun, besides its variables and settings; roughly.
+const BEGUN: usize = 8 << 10;
 
 /// The result of a step that has begun before its turn.
 pub(super) type Coming = oneshot::Receiver<Done>;
@@ -20,10 +24,13 @@ impl<'a> Work<'a> {
     ) -> (BTreeMap<usize, Coming>, Vec<impl Future<Output = Result<(), BuildError>> + use<'a, 'i>>)
     {
         let (mut coming, mut work) = (BTreeMap::new(), Vec::new());
+        let Some(last) = all.iter().rposition(|one| linked(one).is_some()) else {
+            return (coming, work);
+        };
         let (mut state, mut names) = (self.state.clone(), self.names.clone());
-        for (number, &instruction) in all.iter().enumerate() {
+        for (number, &instruction) in all[..=last].iter().enumerate() {
             // What is wrong with it is told when its turn comes.
-            if state.apply(instruction).is_err() {
+            if state.apply(instruction).is_err() || coming.len() >= MAX_LAYERS {
                 break;
             }
             if !is_step(instruction) {
@@ -32,6 +39,10 @@ impl<'a> Work<'a> {
             let name = names.next(&instruction.original);
             if !stands_alone(instruction, &state) {
                 continue;
+            }
+            // Each has a copy of its own. Those that there is no room for wait for their turn.
+            if state.count(BEGUN, &instruction.place).is_err() {
+                break;
             }
             let (sender, done) = oneshot::channel();
             coming.insert(number, done);
@@ -46,15 +57,21 @@ impl<'a> Work<'a> {
     }
 }
 
-/// Whether an instruction needs nothing of the files that are there, as names of owners do.
-fn stands_alone(instruction: &Instruction, state: &StageState) -> bool {
+/// What an instruction copies with `--link`.
+fn linked(instruction: &Instruction) -> Option<&Files> {
     let files = match &instruction.kind {
         Kind::Copy(copy) => &copy.files,
         Kind::Add(add) => &add.files,
-        _ => return false,
+        _ => return None,
     };
+    files.link.then_some(files)
+}
+
+/// Whether an instruction needs nothing of the files that are there, as names of owners do.
+fn stands_alone(instruction: &Instruction, state: &StageState) -> bool {
+    let Some(files) = linked(instruction) else { return false };
     let is_number = |part: &str| part.is_empty() || part.parse::<u32>().is_ok();
     let are_numbers = |owner: String| owner.split(':').all(is_number);
     let owner = files.chown.as_ref().map(|text| text.expand(state.scope()));
-    files.link && owner.is_none_or(|owner| owner.is_ok_and(are_numbers))
+    owner.is_none_or(|owner| owner.is_ok_and(are_numbers))
 }

@@ -9,12 +9,27 @@ use shoal_dockerfile::Pattern;
 use shoal_files::kind;
 
 use super::error::CopyError;
-use super::tree::{Dir, Place, Tree, fits};
+use super::tree::{Place, Tree, fits};
 
-/// Something that was found, and its name, which may be that of a link to it.
+/// Something that was found. Nothing of it is open: there may be more of them than a process has descriptors.
 pub(super) struct Source {
-    pub(super) place: Place,
+    path: PathBuf,
+    /// It may be that of a link to it.
     pub(super) name: OsString,
+}
+
+impl Source {
+    /// What it is. A link that a wildcard has found, and that leads nowhere or out, is copied as a link.
+    pub(super) fn open(&self, tree: &Tree) -> Result<Place, CopyError> {
+        let open = || {
+            let root = tree.root()?;
+            match root.resolve(&self.path, tree, true) {
+                Ok(place) if place.found.is_some() => Ok(place),
+                _ => root.resolve(&self.path, tree, false),
+            }
+        };
+        open().map_err(CopyError::at(&self.path))
+    }
 }
 
 /// All that a source names in a folder, in order. A path without wildcards is there, or it is an error; wildcards may name
@@ -36,7 +51,7 @@ pub(super) fn find(
             return Err(CopyError::Missing(path.to_owned()));
         }
         let name = Path::new(&plain).file_name().map(ToOwned::to_owned).unwrap_or_default();
-        return Ok(vec![Source { place: base, name }]);
+        return Ok(vec![Source { path: base.path, name }]);
     };
     let read = if deep { Pattern::deep(&pattern) } else { Pattern::of_source(&pattern) };
     let pattern = read.map_err(|error| at(io::Error::other(error)))?;
@@ -58,8 +73,7 @@ pub(super) fn find(
         fits(&path).map_err(at)?;
         let Some(own) = dir.look(&name).map_err(at)? else { continue };
         if matches {
-            let place = followed(tree, &root, &path).map_err(at)?;
-            found.push(Source { place, name });
+            found.push(Source { path, name });
         } else if kind(&own.stat) == FileType::Directory {
             let inner = dir.enter(&name).map_err(at)?;
             levels.push((below, inner.names().map_err(at)?.into_iter(), inner));
@@ -71,14 +85,6 @@ pub(super) fn find(
 /// Whether there are wildcards in it.
 pub(super) fn is_pattern(text: &str) -> bool {
     split(text).1.is_some()
-}
-
-/// What a name means that was found. Nobody has named it: a link that leads nowhere, or out, is copied as a link.
-fn followed(tree: &Tree, root: &Dir, path: &Path) -> io::Result<Place> {
-    match root.resolve(path, tree, true) {
-        Ok(place) if place.found.is_some() => Ok(place),
-        _ => root.resolve(path, tree, false),
-    }
 }
 
 /// The part of a pattern that is a path, without its escapes, and the rest from its first wildcard's name on.

@@ -2,6 +2,7 @@
 //! 1928) on this node's loopback, which looks at each address itself. Everybody on the node comes to that port, and behind it
 //! may be the operator's proxy, which takes the agent for who it is: only who has the gate's own login is let through.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,9 +15,14 @@ use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 
 use crate::registry::Reach;
+
+/// Connections that have not shown the login yet. For one more the oldest goes: git shows it at once.
+const MOST_STRANGERS: usize = 64;
+/// Before the next connection is taken when one could not be, as for want of descriptors.
+const AFTER_ERROR: Duration = Duration::from_millis(100);
 
 const VERSION: u8 = 5;
 /// The one command that there is here.
@@ -84,25 +90,41 @@ fn word() -> io::Result<String> {
 }
 
 async fn serve(listener: TcpListener, way: Arc<Way>) {
-    let mut connections = JoinSet::new();
-    while let Ok((client, _)) = listener.accept().await {
-        while connections.try_join_next().is_some() {}
-        let way = Arc::clone(&way);
-        connections.spawn(async move {
-            // How a connection ends is for its two ends to tell.
-            let _ = way.pass(client).await;
-        });
+    let (mut greetings, mut connections) = (JoinSet::new(), JoinSet::new());
+    let mut strangers: VecDeque<AbortHandle> = VecDeque::new();
+    loop {
+        tokio::select! {
+            biased;
+            Some(_) = connections.join_next() => {}
+            Some(greeted) = greetings.join_next() => {
+                if let Ok(Some(client)) = greeted {
+                    let way = Arc::clone(&way);
+                    // How a connection ends is for its two ends to tell.
+                    connections.spawn(async move { way.pass(client).await.ok() });
+                }
+            }
+            accepted = listener.accept() => {
+                let Ok((mut client, _)) = accepted else {
+                    tokio::time::sleep(AFTER_ERROR).await;
+                    continue;
+                };
+                if strangers.len() >= MOST_STRANGERS && let Some(oldest) = strangers.pop_front() {
+                    oldest.abort();
+                }
+                let way = Arc::clone(&way);
+                strangers.push_back(greetings.spawn(async move {
+                    // Who says nothing is none that was waited for.
+                    let admitted = tokio::time::timeout(PATIENCE, way.admit(&mut client)).await;
+                    matches!(admitted, Ok(Ok(()))).then_some(client)
+                }));
+            }
+        }
     }
 }
 
 impl Way {
     async fn pass(&self, mut client: TcpStream) -> io::Result<()> {
-        let asked = async {
-            self.admit(&mut client).await?;
-            wanted(&mut client).await
-        };
-        // Who says nothing is none that was waited for.
-        let (host, port) = tokio::time::timeout(PATIENCE, asked).await??;
+        let (host, port) = tokio::time::timeout(PATIENCE, wanted(&mut client)).await??;
         let connected = tokio::time::timeout(PATIENCE, self.connect(&host, port)).await;
         match connected.unwrap_or_else(|_| Err(format!("{host} does not answer"))) {
             Ok(mut server) => {
@@ -303,6 +325,19 @@ mod tests {
         let gate = Gate::with(strangers(), proxies).await.unwrap();
         assert_eq!(ask(&gate, "git.lan", 443).await, (DONE, "from there".to_owned()));
         assert_eq!(ask(&gate, "127.0.0.1", port).await.0, FAILED);
+    }
+
+    #[tokio::test]
+    async fn who_says_nothing_holds_few_descriptors_and_keeps_git_from_nothing() {
+        let port = server(&["hello"]).await;
+        let gate = Gate::with(Reach::new("127.0.0.1"), Matcher::builder().build()).await.unwrap();
+        let mut silent = Vec::new();
+        for _ in 0..=MOST_STRANGERS {
+            silent.push(TcpStream::connect((Ipv4Addr::LOCALHOST, gate.port)).await.unwrap());
+        }
+        let ended = tokio::time::timeout(PATIENCE / 2, silent[0].read(&mut [0])).await;
+        assert_eq!(ended.unwrap().unwrap(), 0);
+        assert_eq!(ask(&gate, "127.0.0.1", port).await, (DONE, "hello".to_owned()));
     }
 
     /// Every login of the node comes to the port, and so does a container with the host's network.

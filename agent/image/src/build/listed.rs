@@ -3,6 +3,7 @@
 //!
 //! The copy holds no file but by its version, which the caller makes of what changes when the file does. The versions are
 //! written down once the copy is whole, and count until the host boots again: its disk may not have all by then.
+//! A file that holds one of the build's secrets is in it only while that build runs.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use rustix::fs::{FileType, fremovexattr};
 use sha2::{Digest as _, Sha256};
 use shoal_files::{Attributes, Entry, Folder, Walk, kind};
-use shoal_proto::v1::{KeptFiles, ListedFile};
+use shoal_proto::v1::{BuildSecret, KeptFiles, ListedFile};
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 
@@ -29,6 +30,8 @@ const FILES: &str = "files";
 const VERSIONS: &str = "versions";
 /// Entries of a list that count, some 60 MB of memory. Those after them are always missing.
 const MOST: usize = 1_000_000;
+/// A copy with so many files that hold a secret goes as a whole.
+const MOST_SECRETS: usize = 100;
 
 /// The beginning of a SHA-256: as short for a long path as for a short one.
 type Short = [u8; 16];
@@ -47,13 +50,18 @@ pub struct Listed {
 struct Mirror {
     held: Held,
     store: Arc<Inner>,
+    /// Its files that hold a secret.
+    secrets: Vec<PathBuf>,
 }
 
 impl Drop for Mirror {
     fn drop(&mut self) {
+        let root = self.held.path.join(FILES);
+        let is_harmless = self.secrets.len() < MOST_SECRETS
+            && self.secrets.iter().all(|path| fs::remove_file(root.join(path)).is_ok());
         // Half of one is of no use, and may be what has filled the disk.
-        if !self.held.path.join(VERSIONS).exists() {
-            let _ = self.store.content.janitor().discard(&self.held.path.join(FILES));
+        if !is_harmless || !self.held.path.join(VERSIONS).exists() {
+            let _ = self.store.content.janitor().discard(&root);
         }
     }
 }
@@ -133,6 +141,25 @@ fn by_folder(entry: &Entry) -> PathBuf {
     Path::new(&format!("/proc/self/fd/{}", entry.folder.as_fd().as_raw_fd())).join(&entry.name)
 }
 
+/// The files in a folder whose content is one of these, as far as [`MOST_SECRETS`].
+fn holding(top: &Folder, secrets: &[BuildSecret]) -> io::Result<Vec<PathBuf>> {
+    let (mut walk, mut found) = (Walk::new(top), Vec::new());
+    while !secrets.is_empty()
+        && found.len() < MOST_SECRETS
+        && let Some(entry) = walk.next()?
+    {
+        let size = usize::try_from(entry.found.st_size).unwrap_or(0);
+        let may_be = size > 0 && secrets.iter().any(|secret| secret.data.len() == size);
+        if may_be && kind(&entry.found) == FileType::RegularFile {
+            let content = fs::read(by_folder(&entry))?;
+            if secrets.iter().any(|secret| secret.data == content) {
+                found.push(entry.path);
+            }
+        }
+    }
+    Ok(found)
+}
+
 /// The versions of a copy's files by their paths. They are gone from the disk then: the copy is about to change.
 fn take_versions(copy: &Path) -> io::Result<HashMap<Short, Short>> {
     let bytes = match fs::read(copy.join(VERSIONS)) {
@@ -151,6 +178,7 @@ pub(super) async fn open(
     store: &Arc<Inner>,
     context: &str,
     mut listed: Listed,
+    secrets: &[BuildSecret],
     report: &Report,
 ) -> io::Result<Opened> {
     let mut list = List::default();
@@ -158,17 +186,20 @@ pub(super) async fn open(
         files.iter().for_each(|file| list.add(file));
     }
     let held = store.hold_context(&listed.name).await.map_err(io::Error::other)?;
-    let copy = Mirror { held, store: Arc::clone(store) };
+    let copy = Mirror { held, store: Arc::clone(store), secrets: Vec::new() };
     // The threads have the copy, not this: they may outlast a build that is stopped.
     let compare =
         store.spawn(move |_| list.compare(&copy.held.path).map(|kept| (list, copy, kept)));
-    let (list, copy, bits) = compare.await.map_err(io::Error::other)??;
+    let (list, mut copy, bits) = compare.await.map_err(io::Error::other)??;
     report.kept(KeptFiles { context: context.to_owned(), bits }).await;
+    let secrets = secrets.to_vec();
     receive(store, listed.archive, move |store, archive, stop| {
         let root = copy.held.path.join(FILES);
         extract_to(store, archive, &root, stop)?;
+        let top = Folder::at(&root)?;
+        copy.secrets = holding(&top, &secrets)?;
         list.keep_versions(&copy.held.path)?;
-        Ok(Opened::of(Folder::at(&root)?, Some(Arc::new(copy))))
+        Ok(Opened::of(top, Some(Arc::new(copy))))
     })
     .await
 }

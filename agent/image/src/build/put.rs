@@ -82,7 +82,8 @@ impl Put {
         let mut held = Vec::new();
         for wanted in &self.sources {
             let tree = &wanted.from.tree;
-            for (pivot, Source { place, name }) in self.sources(wanted)? {
+            for (pivot, source) in self.sources(wanted)? {
+                let (place, name) = (source.open(tree)?, source.name);
                 let is_folder = place.dir.is_some();
                 let mut filter = Filter::default();
                 filter.add(&wanted.ignore, Path::new(""), &place.path);
@@ -151,7 +152,8 @@ impl Put {
         };
         let (rest, is_pattern) = (rest.trim_start_matches('/'), is_pattern(pivot));
         let mut all = Vec::new();
-        for Source { place, .. } in find(tree, root, pivot, false)? {
+        for source in find(tree, root, pivot, false)? {
+            let place = source.open(tree)?;
             // Not everything that a pattern leads to has it.
             match find(tree, &place.path, rest, true) {
                 _ if is_pattern && place.dir.is_none() => {}

@@ -55,6 +55,9 @@ pub(super) struct Solver {
     pub(super) stop: Stop,
     /// Permits to work.
     pub(super) turns: Arc<Semaphore>,
+    /// Permits to fetch what a Dockerfile names. Each takes a thread of the agent's for as long as a server likes, or the
+    /// memory of an image's documents.
+    pub(super) fetches: Semaphore,
     /// By the stages' numbers, once they are done.
     pub(super) stages: Vec<watch::Sender<Option<Arc<Stage>>>>,
     /// Takes the numbers of stages that the plan does not have.
@@ -217,7 +220,7 @@ impl Solver {
             let (config, document) = (RunConfig::new(), configuration_for(platform));
             return Ok(Base { config, document, files: Files::default(), history: Vec::new() });
         }
-        let store = &self.store;
+        let (store, _turn) = (&self.store, self.fetches.acquire().await);
         let known = if self.spec.pull { None } else { store.catalog.current().find_whole(name) };
         let platform_of = |id| Some(store.catalog.current().images.get(id)?.platform.clone());
         let own = known.as_ref().and_then(platform_of);

@@ -136,7 +136,8 @@ impl<'a> Work<'a> {
                 }
             }
         };
-        state.count(history.iter().map(Past::size).sum(), place)?;
+        let rest = serde_json::to_vec(&document).map_or(0, |text| text.len());
+        state.count(rest + history.iter().map(Past::size).sum::<usize>(), place)?;
         let triggers = if planned.is_replaced { Vec::new() } else { state.take_triggers(stage)? };
         names.total += own(&triggers);
         Ok(Self {
@@ -284,6 +285,7 @@ impl<'a> Work<'a> {
                     repository.commit.clone_from(commit);
                 }
                 let keep_git = add.keep_git_dir.unwrap_or(false);
+                let _turn = self.solver.fetches.acquire().await;
                 let cloned = fetch::clone(store, &repository, keep_git, reach).await;
                 sources.push(all_of(cloned.map_err(failed)?));
                 continue;
@@ -294,6 +296,7 @@ impl<'a> Work<'a> {
                     Some(text) => Some(text.parse().map_err(at(place))?),
                     None => None,
                 };
+                let _turn = self.solver.fetches.acquire().await;
                 let got = fetch::download(store, &path, None, checksum.as_ref(), reach).await;
                 let (opened, name) = got.map_err(failed)?;
                 // Its name is no pattern.
@@ -564,6 +567,7 @@ async fn begin_with_context(
         twins: Arc::clone(&solver.twins),
         about: Digest::of(name.as_bytes()),
     };
+    let _turn = solver.turns.acquire().await;
     let laid = solver.store.spawn(move |_| mason.put(&put)).await;
     let (done, _) = laid.map_err(|_| BuildError::Stopped)?.map_err(at(place))?;
     let has_layer = done.layer.is_some();

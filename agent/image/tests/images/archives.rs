@@ -207,6 +207,17 @@ async fn what_is_no_archive_of_images_is_refused_and_leaves_nothing() {
 }
 
 #[tokio::test]
+async fn a_document_counts_as_often_as_an_archive_names_it() {
+    if no_root() {
+        return;
+    }
+    let list = json!(vec![json!({"Config": "c", "Layers": []}); 400]).to_string();
+    let files = [("c", &vec![b' '; 4_000_000][..]), ("manifest.json", list.as_bytes())];
+    let refused = load(&Store::new().await, &archive(&files, &[])).await;
+    assert!(matches!(refused, Err(ImageError::Load(LoadError::Documents))), "{refused:?}");
+}
+
+#[tokio::test]
 async fn a_clean_up_takes_what_nobody_needs() {
     if no_root() {
         return;

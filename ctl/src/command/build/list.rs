@@ -22,15 +22,19 @@ pub(super) fn listed(entry: &Entry) -> ListedFile {
         && now.saturating_sub(changed) > RECENT
         && tells_changes(&*entry.folder).unwrap_or(false);
     let version = || {
-        let (modified, changed) = (found.st_mtime, found.st_ctime);
-        let (file, nanos) = ((found.st_dev, found.st_ino), found.st_ctime_nsec);
-        format!("{file:?} {} {modified} {changed}.{nanos}", found.st_size).into_bytes()
+        let (modified, changed, nanos) = (found.st_mtime, found.st_ctime, found.st_ctime_nsec);
+        format!("{} {} {modified} {changed}.{nanos}", inode(entry), found.st_size).into_bytes()
     };
     ListedFile {
         path: entry.path.as_os_str().as_bytes().to_vec(),
         version: is_settled.then(version).unwrap_or_default(),
         is_folder: kind(found) == FileType::Directory,
     }
+}
+
+/// What a version begins with.
+fn inode(entry: &Entry) -> String {
+    format!("{:?}", (entry.found.st_dev, entry.found.st_ino))
 }
 
 /// The files that were listed with a version, by their paths: that, and whether the agent has them.
@@ -50,18 +54,18 @@ impl Kept {
         Self(known.collect())
     }
 
-    /// Whether an entry need not be sent.
+    /// Whether an entry need not be sent. What was written to since it was listed is built as it was then or as it is now:
+    /// it never has that version again.
     ///
     /// # Errors
-    /// It is another than was listed: the agent would keep it by the version of that one.
+    /// Another file is in its place: the agent would keep it by the version of one that may come back with its folder.
     pub(super) fn has(&self, entry: &Entry) -> io::Result<bool> {
-        let ListedFile { path, version, .. } = listed(entry);
-        match self.0.get(&path) {
-            Some((listed, is_kept)) if *listed == version => Ok(*is_kept),
-            Some(_) => {
-                Err(io::Error::other("it has changed while the context was sent; build again"))
+        match self.0.get(entry.path.as_os_str().as_bytes()) {
+            Some((_, true)) if kind(&entry.found) == FileType::RegularFile => Ok(true),
+            Some((version, _)) if !version.starts_with(inode(entry).as_bytes()) => {
+                Err(io::Error::other("it was replaced while the context was sent; build again"))
             }
-            None => Ok(false),
+            Some(_) | None => Ok(false),
         }
     }
 }
@@ -80,5 +84,7 @@ mod tests {
         let has = |file| Kept::of(&[file], &KeptFiles::default()).has(&entry);
         assert!(!has(listed(&entry)).unwrap());
         assert!(has(ListedFile { version: b"another".to_vec(), ..listed(&entry) }).is_err());
+        let older = format!("{} 0 0 0.0", inode(&entry)).into_bytes();
+        assert!(!has(ListedFile { version: older, ..listed(&entry) }).unwrap());
     }
 }
