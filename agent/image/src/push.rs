@@ -78,7 +78,15 @@ async fn push(
     let mut bundles = Vec::new();
     for id in ids {
         let top = index.top(reference);
-        bundles.push(store.blocking(&name, move |store| store.bundle(&id, top.as_ref())).await?);
+        let mut bundle =
+            store.blocking(&name, move |store| store.bundle(&id, top.as_ref())).await?;
+        // So it keeps its digest, and with that its signatures.
+        if let Some(original) = bundle.original.take()
+            && transfer.finds_all_of(&original, &readable).await?
+        {
+            bundle.manifest = (Digest::of(&original), original);
+        }
+        bundles.push(bundle);
     }
     let list = list.map(|list| renewed(list, &bundles, &index));
     if list.is_some() {
@@ -139,6 +147,22 @@ impl<'a> Transfer<'a> {
         let blob = Blob { digest: id.clone(), size };
         self.session.upload(&blob, path, &[], &Arc::default()).await?;
         Ok(())
+    }
+
+    /// Whether the repository has all layers that a manifest names, by itself or of one of `others`.
+    async fn finds_all_of(
+        &self,
+        own: &[u8],
+        others: &BTreeSet<&String>,
+    ) -> Result<bool, ImageError> {
+        let Ok(Document::Manifest(own)) = manifest::read(None, own) else { return Ok(false) };
+        let others: Vec<String> = others.iter().copied().cloned().collect();
+        for layer in &own.layers {
+            if self.session.find(&layer.digest, &others).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// `others`: repositories of the registry that may have the layer.

@@ -27,6 +27,8 @@ pub(crate) struct Bundle {
     pub(crate) manifest: (Digest, Bytes),
     /// By their diff ids, lowest first.
     pub(crate) layers: Vec<(Digest, LayerBlob)>,
+    /// The manifest as it came, where that names a layer in another compression than it has here.
+    pub(crate) original: Option<Bytes>,
     /// Keeps all of it on the disk.
     _lease: Lease,
 }
@@ -41,7 +43,7 @@ impl Bundle {
     ) -> Result<Self, ImageError> {
         let _lease = Lease::new(store, layers.to_vec());
         let layers = store.blobs(layers)?;
-        Ok(Self { config, manifest, layers, _lease })
+        Ok(Self { config, manifest, layers, original: None, _lease })
     }
 }
 
@@ -84,12 +86,14 @@ impl Inner {
                 && own.layers.iter().map(|layer| (&layer.digest, layer.size))
                     .eq(layers.iter().map(|(_, blob)| (&blob.digest, blob.size)))
         );
-        let manifest = match is_whole {
-            true => own,
-            false => self.make_manifest(id, config.len() as u64, &record.layers)?,
+        let (manifest, original) = match is_whole {
+            true => (own, None),
+            false => {
+                (self.make_manifest(id, config.len() as u64, &record.layers)?, Some(own.into()))
+            }
         };
         let manifest = (Digest::of(&manifest), manifest.into());
-        Ok(Bundle { config: (id.clone(), config.into()), manifest, layers, _lease })
+        Ok(Bundle { config: (id.clone(), config.into()), manifest, layers, original, _lease })
     }
 
     /// Remembers images by what they are passed on as, and by the index of them all if there is one: other nodes ask

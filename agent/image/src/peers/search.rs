@@ -207,10 +207,11 @@ impl Search {
             state.searches += 1;
             let mut avoid = self.store.shunned.now();
             avoid.extend(&state.avoid);
-            let wanted = Wanted { is_last: state.is_last, ..self.wanted.clone() };
-            let found = self.peers.find(&wanted, &avoid).await;
-            let new = found.into_iter().filter(|peer| !avoid.contains(&peer.node));
-            state.asked = new.map(|peer| (peer, Instant::now())).collect();
+            state.asked = self.find(state.is_last, &avoid).await;
+            // One damaged layer is not to cost all images that a node alone has. What comes is checked anyway.
+            if state.asked.is_empty() && state.is_last && avoid != state.avoid {
+                state.asked = self.find(true, &state.avoid).await;
+            }
             if state.asked.is_empty() {
                 // Others are sent here from now on.
                 state.searches = SEARCHES;
@@ -221,11 +222,23 @@ impl Search {
         Some(state.asked[turn].0.clone())
     }
 
+    /// Whom the managers name, but for those.
+    async fn find(&self, is_last: bool, avoid: &BTreeSet<NodeId>) -> Vec<(Peer, Instant)> {
+        let found = self.peers.find(&Wanted { is_last, ..self.wanted.clone() }, avoid).await;
+        let new = found.into_iter().filter(|peer| !avoid.contains(&peer.node));
+        new.map(|peer| (peer, Instant::now())).collect()
+    }
+
     /// What a node gives; nothing when it is not asked any more.
     async fn read(&self, peer: &Peer, at: u64, length: u64) -> Option<Part> {
         let read = self.peers.read(peer, &self.wanted, at, length);
         let silent = || Err(PeerError::Failed("it does not answer".to_owned()));
         let (reason, time) = match timeout(SILENCE, read).await.unwrap_or_else(|_| silent()) {
+            // It says that it has all, so nothing more will come.
+            Ok(Part { data, size: Some(size) }) if data.is_empty() && (1..=at).contains(&size) => {
+                tracing::warn!(node.id = %peer.node, blob = %self.wanted.blob, "a node's copy is too short");
+                ("its copy is too short".to_owned(), Duration::ZERO)
+            }
             Ok(part) if part.data.len() as u64 <= length => {
                 return self.note(peer, !part.data.is_empty()).await.then_some(part);
             }

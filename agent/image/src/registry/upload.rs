@@ -80,17 +80,8 @@ impl Session {
         others: &[String],
         sent: &Arc<Counter>,
     ) -> Result<LayerState, RegistryError> {
-        if self.has(&blob.digest).await? {
-            return Ok(LayerState::Exists);
-        }
-        for other in others {
-            let query = format!("blobs/uploads/?mount={}&from={other}", blob.digest);
-            // Whoever may not read there may upload all the same.
-            if let Ok(answer) = self.request(&query, &Ask::empty(Method::POST)).await
-                && answer.status() == StatusCode::CREATED
-            {
-                return Ok(LayerState::Mounted);
-            }
+        if let Some(state) = self.find(&blob.digest, others).await? {
+            return Ok(state);
         }
         sent.set(LayerState::Uploading);
         let mut backoff = Backoff::default();
@@ -124,6 +115,27 @@ impl Session {
             }
             tracing::debug!(blob = %blob.digest, at = sent.current(), %error, "taking an upload up again");
         }
+    }
+
+    /// How the repository has a blob without its bytes being sent, if it does: by itself, or of one of `others`.
+    pub(crate) async fn find(
+        &self,
+        blob: &Digest,
+        others: &[String],
+    ) -> Result<Option<LayerState>, RegistryError> {
+        if self.has(blob).await? {
+            return Ok(Some(LayerState::Exists));
+        }
+        for other in others {
+            let query = format!("blobs/uploads/?mount={blob}&from={other}");
+            // Whoever may not read there may upload all the same.
+            if let Ok(answer) = self.request(&query, &Ask::empty(Method::POST)).await
+                && answer.status() == StatusCode::CREATED
+            {
+                return Ok(Some(LayerState::Mounted));
+            }
+        }
+        Ok(None)
     }
 
     /// Sends what is not there yet, in parts of that size, and has the registry check it.

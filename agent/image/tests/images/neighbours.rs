@@ -136,15 +136,26 @@ async fn when_all_others_lie_the_registry_is_there() {
     if no_root() {
         return;
     }
-    let (server, network) = (Server::start().await, Network::new());
-    let built = image(&[big(1, 2 << 20)]);
-    server.push("app", "1", &built);
-    let name = reference(&server.name(&format!("app@{}", built.digest())));
-    let liar = network.node(1).await;
-    liar.pull(&name).await.unwrap();
-    network.tell(&liar, &[built.digest()]);
-    network.set(&liar, Faith::Wrong);
-    let node = network.node(2).await;
-    assert_eq!(node.pull(&name).await.unwrap(), built.id());
-    assert_eq!(node.store.verify(None).await.unwrap(), []);
+    for faith in [Faith::Wrong, Faith::Short] {
+        let (server, network) = (Server::start().await, Network::new());
+        let built = image(&[big(1, 2 << 20)]);
+        let small = image(&[layer(&[("file", "text")], Packed::Gzip)]);
+        let liar = network.node(1).await;
+        let mut names = Vec::new();
+        for image in [&built, &small] {
+            server.push("app", "1", image);
+            let name = reference(&server.name(&format!("app@{}", image.digest())));
+            liar.pull(&name).await.unwrap();
+            names.push(name);
+        }
+        network.tell(&liar, &[built.digest(), small.digest()]);
+        network.set(&liar, faith);
+        let node = network.node(2).await;
+        let pull = tokio::time::timeout(Duration::from_secs(25), node.pull(&names[0]));
+        assert_eq!(pull.await.expect("it is not waited for").unwrap(), built.id());
+        assert_eq!(node.store.verify(None).await.unwrap(), []);
+        // What nobody else has comes from the liar all the same.
+        drop(server);
+        assert_eq!(node.pull(&names[1]).await.unwrap(), small.id());
+    }
 }

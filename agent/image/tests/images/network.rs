@@ -22,6 +22,8 @@ use crate::amd64;
 pub(crate) enum Faith {
     #[default]
     Good,
+    /// Has lost the end of its layers.
+    Short,
     /// Sends layers with other bytes.
     Wrong,
     /// Sends more than it was asked for.
@@ -191,7 +193,7 @@ impl Peers for Link {
                 Faith::Endless => {
                     return Ok(Part { data: vec![b' '; length as usize + 1].into(), size: None });
                 }
-                Faith::Good | Faith::Wrong => {}
+                Faith::Good | Faith::Short | Faith::Wrong => {}
             }
             let blob = store.meant_blob(wanted.blob.clone(), wanted.any_form);
             let given = store.give_part(self.own, &blob, at, length).await;
@@ -200,6 +202,11 @@ impl Peers for Link {
             // Documents are checked at once: a layer is not before its end.
             if faith == Faith::Wrong && part.size.is_some_and(|size| size > 100_000) {
                 part.data = part.data.iter().map(|byte| !byte).collect();
+            }
+            if faith == Faith::Short && part.size.is_some_and(|size| size > 100_000) {
+                let left = usize::try_from(100_000_u64.saturating_sub(at)).unwrap();
+                part.data.truncate(left);
+                part.size = Some(100_000);
             }
             Ok(part)
         }

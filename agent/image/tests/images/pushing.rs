@@ -66,6 +66,30 @@ async fn a_registry_is_sent_what_it_does_not_have() {
 }
 
 #[tokio::test]
+async fn an_image_keeps_its_digest_though_its_layer_is_here_in_another_compression() {
+    if cannot_run() {
+        return;
+    }
+    let (server, registry) = (Server::start().await, Registry::start(false).await);
+    let forms = [("zstd", Packed::Zstd), ("gzip", Packed::Gzip)];
+    let (store, mut digests) = (Store::new().await, Vec::new());
+    for (tag, packed) in forms {
+        server.push("app", tag, &image_for("amd64", &[layer(&[("file", "text")], packed)]));
+        let (maker, name) = (Store::new().await, registry.name(&format!("app:{tag}")));
+        let source = server.name(&format!("app:{tag}"));
+        maker.pull(&source).await.unwrap();
+        maker.store.tag(&source, &reference(&name)).await.unwrap();
+        digests.push(push(&maker, &name).await.unwrap().0);
+        store.pull(&name).await.unwrap();
+    }
+    assert_ne!(digests[0], digests[1]);
+    let (name, promoted) = (registry.name("app:gzip"), registry.name("released:1"));
+    assert_eq!(push(&store, &name).await.unwrap().0, digests[1]);
+    store.store.tag(&name, &reference(&promoted)).await.unwrap();
+    assert_eq!(push(&store, &promoted).await.unwrap().0, digests[1]);
+}
+
+#[tokio::test]
 async fn somebody_elses_index_that_lists_an_image_is_not_pushed_with_it() {
     if cannot_run() {
         return;
