@@ -307,6 +307,27 @@ mod tests {
     }
 
     #[test]
+    fn a_stranger_who_swaps_a_name_gets_nothing_either() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::set_permissions(folder.path(), Permissions::from_mode(0o1777)).unwrap();
+        let [name, his] = ["name", "his"].map(|name| folder.path().join(name));
+        fs::write(&his, "").unwrap();
+        if std::os::unix::fs::chown(&his, Some(4242), None).is_err() {
+            return;
+        }
+        std::thread::scope(|scope| {
+            let swapping = scope.spawn(|| {
+                for _ in 0..10_000 {
+                    fs::hard_link(&his, &name).and_then(|()| fs::remove_file(&name)).unwrap();
+                }
+            });
+            while !swapping.is_finished() {
+                assert!(matches!(place(&name), Ok(Place::File { found: None, .. })));
+            }
+        });
+    }
+
+    #[test]
     fn what_is_open_already_is_written_to_and_not_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let open = File::create(folder.path().join("open")).unwrap();

@@ -129,4 +129,24 @@ mod tests {
         assert_eq!(answer, "keys");
         assert!(relays.lead(&deep.join("file"), dir.path(), 0o600, owner).is_err());
     }
+
+    #[test]
+    fn no_descriptor_is_taken_where_the_kernel_can_refuse_it() {
+        use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+
+        let dir = tempfile::tempdir().unwrap();
+        let (own, agent) = (dir.path().join("own"), dir.path().join("agent"));
+        let listener = std::os::unix::net::UnixListener::bind(&agent).unwrap();
+        let can_refuse = shoal_runtime::refuse_descriptors(listener.as_fd()).is_ok();
+        let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
+        let mut relays = Relays::default();
+        relays.lead(&own, &agent, 0o600, owner).unwrap();
+        let client = std::os::unix::net::UnixStream::connect(&own).unwrap();
+        let given = [listener.as_fd()];
+        let mut room = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut along = SendAncillaryBuffer::new(&mut room);
+        along.push(SendAncillaryMessage::ScmRights(&given));
+        let sent = sendmsg(&client, &[io::IoSlice::new(b"x")], &mut along, SendFlags::empty());
+        assert_eq!(sent.is_err(), can_refuse);
+    }
 }

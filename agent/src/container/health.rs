@@ -152,7 +152,9 @@ pub(crate) async fn run(node: Node, id: String, check: Check, verdicts: mpsc::Se
                 }
             }
         }
-        tokio::time::sleep(check.pause(started.elapsed(), was_healthy, early)).await;
+        // Each verdict is written to the disk, and an image may ask for a check each nanosecond.
+        let least = if failures >= check.retries { QUIET } else { Duration::ZERO };
+        tokio::time::sleep(check.pause(started.elapsed(), was_healthy, early).max(least)).await;
         early = early.saturating_mul(2);
     }
 }

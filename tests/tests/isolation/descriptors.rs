@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::json;
 
@@ -67,6 +68,49 @@ fn a_process_that_enters_brings_nothing_that_can_be_taken() {
     lab.judge();
 }
 
+#[test]
+fn no_socket_of_a_visitor_leads_to_its_shim() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image("peer", json!({}), |root| {
+        fs::copy(shoal_tests::for_containers("peer"), root.join("bin/peer")).unwrap();
+    });
+    let flag = format!("{UP}{}", lab.flag());
+    let got = (0..5).find_map(|_| {
+        // The visitor is the second process there.
+        let run = ["run", "-d", "--cap-add", "SYS_PTRACE", &image, "peer", "2", "20", &flag];
+        let hunter = lab.agent.must(&run).trim().to_owned();
+        lab.run(&["--pid", &format!("container:{hunter}")], &["true"]);
+        let said = lab.agent.must(&["logs", &hunter]);
+        lab.agent.must(&["rm", "-f", &hunter]);
+        lab.flag_in(&said)
+    });
+    lab.tried("the shim's folders by a visitor's socket", got);
+    lab.judge();
+}
+
+/// Who is stopped keeps no lease's time.
+#[test]
+fn an_exec_is_born_in_a_process_group_without_the_shim() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image("group", json!({}), |root| {
+        fs::copy(shoal_tests::for_containers("group"), root.join("bin/group")).unwrap();
+    });
+    let check = ["--health-cmd", "true", "--health-interval", "20ms"];
+    let run = ["run", "-d", "--name", "box", "--cap-add", "SYS_PTRACE"];
+    lab.agent.must(&[&run[..], &check, &[&image, "group", "1000"]].concat());
+    let status = |pid: &str, field: &str| {
+        let all = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        all.lines().find_map(|line| line.strip_prefix(field)).unwrap().trim().to_owned()
+    };
+    let shim = status(lab.agent.must(&["inspect", "-f", "{{.State.Pid}}", "box"]).trim(), "PPid:");
+    let stopped = lab.in_time(|| {
+        std::thread::sleep(Duration::from_millis(100));
+        Some(status(&shim, "State:")).filter(|state| state.starts_with('T'))
+    });
+    lab.tried("the shim by an exec's process group", stopped);
+    lab.judge();
+}
+
 /// CVE-2019-5736: a container's command that is the program of whoever starts it.
 #[test]
 fn the_program_that_starts_containers_can_not_be_written_by_one() {
@@ -98,6 +142,19 @@ fn the_program_that_starts_containers_can_not_be_written_by_one() {
     let said = lab.run(&["--init", "--cap-add", "CHECKPOINT_RESTORE"], &["sh", "-c", open]);
     assert_eq!(said.stdout, "tried\n", "the host's libraries can be opened");
 
+    // As if it had guessed where they are: a script names one of them as its interpreter.
+    lab.start("guesser", &["--cap-add", "CHECKPOINT_RESTORE"], &["sleep", "1000"]);
+    let init = lab.agent.must(&["inspect", "-f", "{{.State.Pid}}", "guesser"]);
+    let maps = fs::read_to_string(format!("/proc/{}/maps", init.trim())).unwrap();
+    let (loader, _) =
+        maps.lines().find(|line| line.contains("/ld-")).unwrap().split_once(' ').unwrap();
+    let write = format!("echo '#!/proc/self/map_files/{loader} --version' >/x; chmod +x /x");
+    lab.agent.must(&["exec", "guesser", "sh", "-c", &write]);
+    let ran = lab.ctl(&["exec", "guesser", "/x"]);
+    assert_eq!(ran.code, 126, "the host's loader runs: {}", ran.stdout);
+    let rights = lab.agent.must(&["exec", "guesser", "grep", "CapEff", "/proc/self/status"]);
+    assert_eq!(rights, "CapEff:\t00000100a80425fb\n", "the command has the right");
+
     // Whoever may take the right to execute it away stops all containers that are to come.
     for (what, command) in [
         ("rights", &["chmod", "0", "/proc/1/exe"][..]),
@@ -122,6 +179,14 @@ fn a_first_process_that_no_signal_ends_is_killed_with_all_others() {
     shoal_tests::until("it sleeps on the lock", state, |state| state.contains(") D "));
     lab.agent.must(&["kill", "deaf"]);
     shoal_tests::until("it has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
+
+    let create = ["service", "create", "--name", "deaf", "--restart-condition", "none"];
+    lab.agent.must(&[&create[..], &[&lab.plain(), "attacker", "deaf"]].concat());
+    let task = lab.agent.must(&["ps", "-q"]);
+    let state = || lab.agent.must(&["exec", task.trim(), "cat", "/proc/1/stat"]);
+    shoal_tests::until("a task sleeps on the lock", state, |state| state.contains(") D "));
+    lab.agent.must(&["kill", task.trim()]);
+    shoal_tests::until("the task has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
 }
 
 #[test]

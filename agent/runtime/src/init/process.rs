@@ -14,6 +14,7 @@ use nix::unistd::{
 };
 use oci_spec::runtime::{PosixRlimitType, Process};
 use rustix::fs::OFlags;
+use rustix::thread::CapabilitySet;
 
 use super::terminal;
 use super::user::{self, Identity};
@@ -297,7 +298,6 @@ impl Prepared {
         let root =
             Root::own().map_err(|error| Failure::Denied(format!("open the root: {error}")))?;
         self.enter_cwd(&root)?;
-        let program = self.find()?;
         for capability in
             (0..=self.last_capability).filter(|n| self.capabilities & (1u64 << n) == 0)
         {
@@ -325,8 +325,16 @@ impl Prepared {
         let filter_needs_admin = self.seccomp.is_some() && !self.no_new_privileges;
         let admin = 1u64 << 21;
         let before = if filter_needs_admin { kept | admin } else { kept };
-        sys::set_capabilities(before, before, 0)
-            .map_err(|error| Failure::Denied(format!("set capabilities: {error}")))?;
+        // This process has the host's libraries mapped until it is the command, and with that right a path of the
+        // container's could lead to them (/proc/self/map_files). Root has it again by execve.
+        let in_use = kept & !CapabilitySet::CHECKPOINT_RESTORE.bits();
+        let set_capabilities = |effective, permitted| {
+            sys::set_capabilities(effective, permitted, 0)
+                .map_err(|error| Failure::Denied(format!("set capabilities: {error}")))
+        };
+        set_capabilities(in_use, before)?;
+        let program = self.find()?;
+        set_capabilities(before, before)?;
         if self.no_new_privileges {
             sys::prctl(libc::PR_SET_NO_NEW_PRIVS, 1).map_err(|e| Failure::Denied(e.to_string()))?;
         }
@@ -342,9 +350,8 @@ impl Prepared {
         if let Some(filter) = &self.seccomp {
             filter.load().map_err(|error| Failure::Denied(format!("load seccomp: {error}")))?;
         }
-        if before != kept {
-            sys::set_capabilities(kept, kept, 0)
-                .map_err(|error| Failure::Denied(format!("set capabilities: {error}")))?;
+        if before != in_use {
+            set_capabilities(in_use, kept)?;
         }
         if let Some(crossing) = crossing {
             crossing.cross().map_err(|error| {

@@ -1,6 +1,7 @@
 //! Users and groups by name, from the container's own /etc/passwd and /etc/group.
 
 use oci_spec::runtime::Mount;
+use shoal_files::excerpt::excerpt;
 
 use crate::root::Root;
 
@@ -50,7 +51,9 @@ fn resolve_in(
     let (name, uid, gid, home) = match (found, number) {
         (Some(found), _) => found,
         (None, Some(uid)) => ("", uid, 0, "/"),
-        (None, None) => return Err(format!("no user {user:?} in the image's /etc/passwd")),
+        (None, None) => {
+            return Err(format!("no user {:?} in the image's /etc/passwd", excerpt(user)));
+        }
     };
     let gid = match wanted_group {
         Some(wanted) => group_id(group, wanted)?,
@@ -94,7 +97,7 @@ fn group_id(file: &str, wanted: &str) -> Result<u32, String> {
         let mut fields = line.split(':');
         (fields.next()? == wanted).then(|| fields.nth(1)?.parse().ok()).flatten()
     });
-    named.ok_or_else(|| format!("no group {wanted:?} in the image's /etc/group"))
+    named.ok_or_else(|| format!("no group {:?} in the image's /etc/group", excerpt(wanted)))
 }
 
 fn member_of(file: &str, user: &str) -> Vec<u32> {

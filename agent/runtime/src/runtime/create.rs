@@ -124,11 +124,20 @@ impl Runtime {
     /// Both may have been started at the same time.
     fn wait_for_start(&self, id: &str) -> Result<(), RuntimeError> {
         let deadline = Instant::now() + START_PATIENCE;
-        while matches!(self.state(id)?, ContainerState::Created { .. }) && Instant::now() < deadline
+        while matches!(self.state_of_other(id)?, ContainerState::Created { .. })
+            && Instant::now() < deadline
         {
             std::thread::sleep(Duration::from_millis(5));
         }
         Ok(())
+    }
+
+    /// Of a container that has stopped the runtime knows nothing any more, but whoever names it does.
+    fn state_of_other(&self, id: &str) -> Result<ContainerState, RuntimeError> {
+        self.state(id).map_err(|error| match error {
+            RuntimeError::Missing(id) => RuntimeError::State { id, state: "not running" },
+            error => error,
+        })
     }
 
     /// Opens a namespace of another container's; returns where the new one finds it.
@@ -153,7 +162,7 @@ impl Runtime {
     }
 
     fn namespace(&self, id: &str, kind: &str) -> Result<NamespaceFile, RuntimeError> {
-        let init = || match self.state(id)? {
+        let init = || match self.state_of_other(id)? {
             // Its first process still has all of the host's rights, for whoever sees it and may trace it.
             ContainerState::Created { pid } if kind != "pid" => Ok((pid, true)),
             ContainerState::Running { pid, .. } => Ok((pid, false)),

@@ -35,17 +35,17 @@ fn main() -> ExitCode {
     if let Some(code) = failures::run_if_asked() {
         return code;
     }
-    // As cargo's own: a part of the names that are run, and after --skip of those that are not.
-    let (mut filter, mut skipped) = (None, Vec::new());
+    // As cargo's own: parts of the names that are run, and after --skip of those that are not.
+    let (mut wanted, mut skipped) = (Vec::new(), Vec::new());
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "--skip" => skipped.extend(args.next()),
-            other if !other.starts_with('-') => filter = Some(arg),
+            other if !other.starts_with('-') => wanted.push(arg),
             _ => {}
         }
     }
-    let has = |wanted: &str| std::env::args().any(|arg| arg == wanted);
+    let has = |option: &str| std::env::args().any(|arg| arg == option);
     if has("--list") {
         // cargo-nextest asks for those that are ignored, too: none is.
         for (name, _) in TESTS.iter().filter(|_| !has("--ignored")) {
@@ -64,10 +64,9 @@ fn main() -> ExitCode {
     let mut failed = 0;
     let chosen: Vec<_> = TESTS
         .iter()
-        .filter(|(name, _)| match &filter {
-            Some(filter) if has("--exact") => name == filter,
-            Some(filter) => name.contains(filter.as_str()),
-            None => true,
+        .filter(|(name, _)| {
+            let fits = |word: &String| name == word || (!has("--exact") && name.contains(&**word));
+            wanted.is_empty() || wanted.iter().any(fits)
         })
         .filter(|(name, _)| !skipped.iter().any(|skipped| name.contains(skipped.as_str())))
         .collect();
