@@ -1,6 +1,6 @@
 # Two commands do all the set-up: `make demo` and `make test`. The rest is below.
 
-.PHONY: help demo demo-down test field dockerfiles kills escapes test-package sim fuzz lint bench proto picture package install uninstall
+.PHONY: help demo demo-down test field dockerfiles kills escapes test-vm test-package sim fuzz lint bench proto picture package install uninstall
 
 help:
 	@echo "make demo          build, start a cluster of one node, deploy the example, show it working"
@@ -10,6 +10,7 @@ help:
 	@echo "make dockerfiles   build projects in C, Rust, Python and JavaScript, also with Docker and podman, and compare the images"
 	@echo "make kills         kill pulls, pushes, commits and builds at many moments, and check the store each time"
 	@echo "make escapes       try known escapes from containers, also where defences are taken away"
+	@echo "make test-vm       run all of the runtime's tests with cgroup v2 alone, in a virtual machine"
 	@echo "make test-package  install, upgrade and remove the package in a Debian made on the spot"
 	@echo "make sim           run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
 	@echo "make fuzz          try to break what reads images, compose files, Dockerfiles and requests, SECONDS_EACH (60) for each target"
@@ -41,6 +42,9 @@ kills:
 
 escapes:
 	@scripts/escapes.sh
+
+test-vm:
+	@scripts/vm.sh runtime
 
 test-package:
 	@scripts/package-test.sh

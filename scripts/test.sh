@@ -49,7 +49,6 @@ trap slowest EXIT
 say "running the tests"
 run "$@"
 if [ $# = 0 ]; then
-    SEEDS=400 AT_MOST=60 scripts/sim.sh
     say "once more on hosts that have iptables alone"
     SHOAL_TEST_FIREWALL=iptables run coexist:: dual_stack:: mesh:: network::
 fi

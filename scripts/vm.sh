@@ -2,7 +2,7 @@
 # Runs what depends on the kernel in a small virtual machine that has cgroup v2 alone. After the name of a part may follow
 # words: of the names of tests, or of Docker's cases.
 #
-#   scripts/vm.sh                  the first two parts
+#   scripts/vm.sh                  of the first part what depends on cgroups, and the second
 #   scripts/vm.sh runtime WORD…    the runtime's tests
 #   scripts/vm.sh example          an agent that deploys the example, and is killed and started again
 #   scripts/vm.sh volumes WORD…    volumes on servers of NFS and SMB

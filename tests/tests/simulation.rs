@@ -1,5 +1,5 @@
-//! The control plane over a few hundred seeds, or as many as `SHOAL_SEEDS` says, from
-//! `SHOAL_FIRST_SEED` on, or as many of them as begin within `SHOAL_SECONDS`. Each failure says its seed;
+//! The control plane over as many seeds as begin within `SHOAL_SECONDS`, from `SHOAL_FIRST_SEED` on, and `SHOAL_SEEDS` at
+//! the most; `make sim` has it optimised, and goes through a thousand. Each failure says its seed;
 //! `SHOAL_FIRST_SEED=SEED SHOAL_SEEDS=1` has it again. Beside it, what seeds find too seldom.
 
 #![allow(clippy::unwrap_used)]
@@ -10,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const SEEDS: u64 = 200;
+const SECONDS: u64 = 30;
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("it is a number"))
@@ -24,7 +25,7 @@ fn a_manager_that_comes_back_costs_no_leader_its_part() {
 fn whatever_goes_wrong_the_cluster_keeps_its_word() {
     let first = number("SHOAL_FIRST_SEED", 1);
     let last = first + number("SHOAL_SEEDS", SEEDS);
-    let end = Instant::now() + Duration::from_secs(number("SHOAL_SECONDS", 3600));
+    let end = Instant::now() + Duration::from_secs(number("SHOAL_SECONDS", SECONDS));
     let next = AtomicU64::new(first);
     let failed = std::sync::Mutex::new(Vec::new());
     let work = || {

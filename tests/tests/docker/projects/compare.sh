@@ -24,7 +24,7 @@ podman load -q -i "$MADE/bases.tar"
 look='cd /; find . -xdev -mindepth 1 \( -path ./proc -o -path ./sys -o -path ./dev -o -path ./run -o -name .dockerenv \
         -o -path ./etc/hosts -o -path ./etc/hostname -o -path ./etc/resolv.conf -o -path ./etc/mtab \) -prune \
         -o -type f -printf "%p %m %U:%G %n\n" -o -printf "%p %y %m %U:%G %l\n" | sort
-    find app opt usr/local etc/passwd etc/group var/lib/dpkg/status -type f ! -name "*.pyc" 2>/dev/null | sort | xargs md5sum'
+    find app opt usr/local etc/passwd etc/group var/lib/dpkg/status -type f ! -name "*.pyc" 2>/dev/null | sort | xargs -d "\n" md5sum'
 settings=
 for field in Env Cmd Entrypoint User WorkingDir ExposedPorts Volumes StopSignal; do
     settings+="$field: {{with .Config.$field}}{{json .}}{{end}}{{println}}"
@@ -40,6 +40,11 @@ for project in c rust python node; do
             $engine image inspect -f "$settings" "$engine-$project" | grep .
             $engine run --rm --network none --user 0 --entrypoint sh "$engine-$project" -c "$look"
         } >$engine
+        # Unlike both of Docker's, podman gives a folder that is there to the owner of what is copied into it, and moves
+        # a variable that is set again to the end.
+        if [ $engine = podman ]; then
+            sed -i -E 's,^(\./app d 755) .*,\1,; s/^(Env: \[)("PATH=[^"]*"),(.*)\]/\1\3,\2]/' shoal podman
+        fi
         if diff shoal $engine; then
             echo "$project, $engine: $(wc -l <$engine) lines alike"
         else
