@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what the tests need, then runs them all, or those with one of the given words in their names. Those that
-# make namespaces need root.
+# make namespaces need root. WITH_PACKAGE=1: the package's test too, while the virtual machine runs.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -10,6 +10,8 @@ need nft nftables iptables iptables ip iproute2 busybox busybox-static curl curl
 # What fingers know is compared with the real one. Where there is a systemd, its package would start it, and change the
 # host's firewall.
 [ -d /run/systemd/system ] || (need dockerd docker.io podman podman skopeo skopeo) || say "there is no Docker: nothing is compared with it"
+# Now, since one apt can't work beside another.
+[ -z "${WITH_PACKAGE:-}" ] || need debootstrap debootstrap
 # Without it, cargo runs the tests: one real agent at a time, which takes twice as long.
 cargo_tool nextest 0.9.148 || say "there is no cargo-nextest: the tests run one after the other"
 
@@ -41,18 +43,28 @@ run() {
         "${before[@]}" cargo test --workspace --lib --bins --tests -- "$@"
     fi
 }
-times=
-slowest() {
+times= machine=
+finish() {
+    # Nothing is left running when something else has failed.
+    [ -z "$machine" ] || wait "$machine" || true
     [ -z "$times" ] || { say "the slowest, in seconds"; sort -rn <<<"$times" | sed -n 1,10p; }
 }
-trap slowest EXIT
+trap finish EXIT
 say "running the tests"
 run "$@"
-if [ $# = 0 ]; then
-    say "once more on hosts that have iptables alone"
-    SHOAL_TEST_FIREWALL=iptables run coexist:: dual_stack:: mesh:: network::
+[ $# = 0 ] || exit 0
+
+# The emulated machine leaves a core to the rest.
+if ! [ -e /sys/fs/cgroup/cgroup.controllers ] && [ "$(uname -m)" = x86_64 ]; then
+    say "this host has cgroup v1: trying v2 in a virtual machine meanwhile"
+    scripts/vm.sh >target/vm.log 2>&1 &
+    machine=$!
 fi
-if [ $# = 0 ] && ! [ -e /sys/fs/cgroup/cgroup.controllers ] && [ "$(uname -m)" = x86_64 ]; then
-    say "this host has cgroup v1: trying v2 in a virtual machine"
-    scripts/vm.sh
+say "once more on hosts that have iptables alone"
+SHOAL_TEST_FIREWALL=iptables run coexist:: dual_stack:: mesh:: network::
+[ -z "${WITH_PACKAGE:-}" ] || scripts/package-test.sh
+if [ -n "$machine" ]; then
+    say "waiting for the virtual machine"
+    wait "$machine" || { cat target/vm.log >&2; fail "it has failed in the virtual machine, see above"; }
+    grep -a -E '^(test result|VM):' target/vm.log
 fi

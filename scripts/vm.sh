@@ -79,7 +79,8 @@ pack_tests() {
     containers=$(tests containers)
     agents=$(tests agents)
     mkdir -p target/test-images
-    examples/hello/image.sh >target/test-images/hello.tar
+    # Tests on the host may be reading it.
+    examples/hello/image.sh >"$dir/hello.tar" && mv "$dir/hello.tar" target/test-images/
     if [ "${1:-}" = docker ]; then ask_docker "$agents" "${@:2}"; fi
 
     say "packing the machine's disk"

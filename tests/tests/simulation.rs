@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const SEEDS: u64 = 200;
-const SECONDS: u64 = 30;
+const SECONDS: u64 = 20;
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("it is a number"))

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_reconfigure,
-    fsconfig_set_flag, fsmount, fsopen,
+    fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen,
 };
 
 use crate::error::RuntimeError;
@@ -21,6 +21,8 @@ use crate::error::RuntimeError;
 const NAME: &str = "shoal-shim";
 /// For the host's root alone, who may execute only what anybody may.
 const RIGHTS: Mode = Mode::RUSR.union(Mode::XUSR);
+/// Bytes above which a program, such as an unoptimised one, is copied to huge pages: that takes a third of the time.
+const LARGE: u64 = 64 << 20;
 
 pub(crate) struct Binary {
     program: OwnedFd,
@@ -33,12 +35,17 @@ impl Binary {
         let path = Path::new("/proc/self/exe");
         let copy = || {
             let system = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+            let mut own = File::open(path)?;
+            if own.metadata()?.len() > LARGE {
+                // The kernel may have none.
+                let _ = fsconfig_set_string(&system, "huge", "within_size");
+            }
             fsconfig_create(&system)?;
             let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
             let mount = fsmount(&system, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?;
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
             let mut file = File::from(openat(&mount, NAME, flags, RIGHTS)?);
-            io::copy(&mut File::open(path)?, &mut file)?;
+            io::copy(&mut own, &mut file)?;
             drop(file);
             // The file system and not the mount: copies of that can be made with other rights.
             fsconfig_set_flag(&system, "ro")?;
