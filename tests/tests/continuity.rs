@@ -289,3 +289,81 @@ fn what_was_begun_with_a_container_is_finished_by_the_next_agent() {
     agent.must(&["kill", "-s", "TERM", "killed"]);
     until("nobody else is up", names, |names| names == &["again"]);
 }
+
+/// What the service's container finds that has started last, once there have been so many starts.
+fn found_at_start(agent: &Agent, name: &str, starts: usize) -> String {
+    let logs = || agent.ctl(&["service", "logs", "--raw", name]).stdout;
+    let logs = until("it has started", logs, |logs| logs.lines().count() >= starts);
+    logs.lines().last().unwrap().to_owned()
+}
+
+#[test]
+fn what_has_started_first_and_failed_leaves_the_files_to_the_one_that_ran_on() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let order = ["--update-order", "start-first", "--update-failure-action", "rollback"];
+    make(&agent, "db", "100ms", &order);
+    let check = ["--health-cmd", "false", "--health-interval", "100ms", "--health-retries", "1"];
+    let other = ["service", "update", "-q", "--args", "sleep 1000"];
+    assert_ne!(agent.ctl(&[&other[..], &check, &["db"]].concat()).code, 0);
+    until("one is left", || agent.must(&["ps", "-q"]).lines().count(), |count| *count == 1);
+    for starts in [2, 3] {
+        crash(&agent, "db");
+        assert_eq!(found_at_start(&agent, "db", starts), "start kept own");
+        until("it runs", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
+    }
+}
+
+#[test]
+fn a_task_that_is_late_goes_on_from_one_that_has_stood_in_and_crashed() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    make(&agent, "db", "3s", &[]);
+    agent.must(&["service", "update", "-d", "--constraint-add", "node.labels.x==1", "db"]);
+    crash(&agent, "db");
+    assert_eq!(found_at_start(&agent, "db", 2), "start kept own");
+    until("it runs", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
+    crash(&agent, "db");
+    until("it has ended", || agent.must(&["service", "ls"]), |list| list.contains("0/1"));
+    let node = agent.must(&["node", "ls", "-q"]);
+    agent.must(&["node", "update", "--label-add", "x=1", node.trim()]);
+    let found = found_at_start(&agent, "db", 3);
+    assert!(found.starts_with("start kept"), "{found}");
+}
+
+#[test]
+fn a_global_service_finds_its_files_after_a_drain() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    make(&agent, "each", "100ms", &["--mode", "global"]);
+    let node = agent.must(&["node", "ls", "-q"]);
+    agent.must(&["node", "update", "--availability", "drain", node.trim()]);
+    until("it has stopped", || agent.must(&["ps", "-q"]), String::is_empty);
+    agent.must(&["node", "update", "--availability", "active", node.trim()]);
+    assert_eq!(found_at_start(&agent, "each", 2), "start kept own");
+}
+
+#[test]
+fn a_services_long_lines_are_shown() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let command = "for size in $(yes 22000 | head -250) $(yes 1000000 | head -5); do printf \"%${size}s\\n\" x; done; \
+                   echo last; exec sleep 1000";
+    agent.must(&["service", "create", "-q", "--name", "long", "busybox", "sh", "-c", command]);
+    let last = || agent.must(&["logs", "--tail", "1", "long.1"]) == "last\n";
+    until("all is written", last, |is| *is);
+    let logs = agent.must(&["service", "logs", "--raw", "long"]);
+    assert_eq!((logs.lines().count(), logs.len()), (256, 250 * 22_001 + 5 * 1_000_001 + 5));
+}

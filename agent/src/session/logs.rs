@@ -17,6 +17,9 @@ use crate::node::Node;
 
 /// Entries in one message.
 const BATCH: usize = 200;
+/// Bytes of lines after which a message takes no further one, and all logs together give none until it is sent. A line has
+/// as many at the most, and a manager takes four times that.
+const BATCH_BYTES: usize = 1 << 20;
 /// Messages that wait for the connection.
 const BACKLOG: usize = 4;
 /// How often a log that is followed is looked at.
@@ -94,13 +97,17 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
     };
     loop {
         let mut entries = std::mem::take(&mut unread);
+        let (share, mut more) = (BATCH_BYTES.div_ceil(sources.len().max(1)), false);
         for source in &mut sources {
-            entries.extend(source.take(&own));
+            let taken = source.take(&own, share);
+            more |= taken.len() >= BATCH || bytes(&taken) >= share;
+            entries.extend(taken);
         }
         entries.sort_by_key(|entry| entry.time.map(|time| (time.seconds, time.nanos)));
-        let more = entries.len() >= BATCH;
         while !entries.is_empty() {
-            let rest = entries.split_off(entries.len().min(BATCH));
+            let most = entries.len().min(BATCH);
+            let full = (1..most).find(|count| bytes(&entries[..*count]) >= BATCH_BYTES);
+            let rest = entries.split_off(full.unwrap_or(most));
             if !send(std::mem::replace(&mut entries, rest)).await {
                 return;
             }
@@ -115,6 +122,10 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+fn bytes(entries: &[LogEntry]) -> usize {
+    entries.iter().map(|entry| entry.line.len()).sum()
 }
 
 fn open(
@@ -140,10 +151,11 @@ fn open(
 }
 
 impl Source {
-    /// What is there now, at most a batch.
-    fn take(&mut self, node: &str) -> Vec<LogEntry> {
-        let mut entries = Vec::new();
+    /// What is there now: at most a batch, and no further line after so many bytes.
+    fn take(&mut self, node: &str, share: usize) -> Vec<LogEntry> {
+        let (mut entries, mut taken) = (Vec::new(), 0);
         while entries.len() < BATCH
+            && taken < share
             && let Some(reader) = &mut self.reader
         {
             let entry = match reader.next_ready() {
@@ -155,6 +167,7 @@ impl Source {
                     break;
                 }
             };
+            taken += entry.line.len();
             let stream = if entry.stderr { LogStream::Stderr } else { LogStream::Stdout };
             entries.push(LogEntry {
                 task_id: self.task.clone(),
@@ -197,8 +210,8 @@ mod tests {
         let reader = LogReader::open(dir.path(), LogQuery::default()).unwrap();
         let (task, service) = ("id".to_owned(), "web".to_owned());
         let mut source = Source { task, service, slot: 2, reader: Some(reader) };
-        let told = source.take("node");
+        let told = source.take("node", BATCH_BYTES);
         assert!(told.len() == 1 && told[0].error.starts_with("web.2: its log"), "{told:?}");
-        assert!(source.take("node").is_empty());
+        assert!(source.take("node", BATCH_BYTES).is_empty());
     }
 }

@@ -126,7 +126,9 @@ pub(super) async fn leave(node: &Node, task: &Task, state: TaskState, desired: T
     // One that is to be removed goes with all that it has.
     let is_kept = desired < TaskState::Remove && {
         let mut places = node.succession.lock();
-        let is_passed = places.passed.remove(&task.id);
+        // Only what is stopped has made way for the next. Who is outlived has passed nobody.
+        let is_passed = places.passed.remove(&task.id) && desired > TaskState::Running;
+        places.passed.retain(|one| task.predecessors.iter().all(|own| own.task_id != *one));
         places.awaited.contains_key(&task.id)
             || (!is_passed && !task.spent && gets_another(task, state))
     };

@@ -8,6 +8,7 @@ mod budget;
 mod cron;
 mod dependency;
 mod fence;
+mod files;
 mod global;
 mod job;
 mod making;
@@ -123,7 +124,7 @@ pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
     for task in store.service_tasks(service.id) {
         if task.state().is_terminal() {
             // What it has left is to go when another of its slot runs elsewhere.
-            if keeps_files(task)
+            if files::keeps_files(task)
                 && store.service_tasks(service.id).any(|one| is_elsewhere(task, one))
             {
                 return false;
@@ -195,27 +196,14 @@ fn out_of_reach() -> String {
     "its node is out of reach".to_owned()
 }
 
-/// It has ended, and its node keeps its files for the next of its slot.
-fn keeps_files(task: &Task) -> bool {
-    task.state().is_terminal() && task.had_container() && !task.spent
-}
-
 /// Whether the slot of one that has ended goes on on another node.
 fn is_elsewhere(ended: &Task, other: &Task) -> bool {
     other.slot == ended.slot && other.node != ended.node && !other.state().is_terminal()
 }
 
-/// Whether nobody goes on from one that has ended: the slot's task runs on another node.
-fn is_passed_by(ended: &Task, current: &Task) -> bool {
-    keeps_files(ended)
-        && ended.node != current.node
-        && current.state() >= TaskState::Running
-        && current.had_container()
-}
-
 /// Has the nodes let go of what earlier attempts in a slot have left, once nobody goes on from it.
 fn spend(tasks: &[&Arc<Task>], current: &Task, context: &Context<'_>, changes: &mut Changes) {
-    for task in tasks.iter().filter(|task| is_passed_by(task, current)) {
+    for task in tasks.iter().filter(|task| files::is_passed_by(task, current, tasks)) {
         let desired = task.desired.max(TaskState::Shutdown);
         changes.update(context, Task { spent: true, desired, ..(***task).clone() });
     }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use shoal_proto::TaskId;
 use shoal_proto::v1::{TaskSpec, TaskState, TaskStatus};
 
+use super::files;
 use crate::context::Context;
-use crate::store::{Meta, Predecessor, Service, Slot, Task};
+use crate::store::{Meta, Service, Slot, Task};
 
 /// To run at once, as one of the service's spec of that version, after the tasks that the slot has had,
 /// the oldest first.
@@ -42,23 +43,8 @@ pub(super) fn task(
         only_node: None,
         job_iteration: service.job.iteration,
         moving: false,
-        predecessors: predecessors(earlier, spec_version),
+        predecessors: files::predecessors(earlier, spec_version),
         spent: false,
         companions: Vec::new(),
     }
-}
-
-/// Those whose files the next may find: whoever had a container last, and those after it, of which one may
-/// have got its files before it came to an end. What is to be removed takes its files with it.
-fn predecessors(earlier: &[&Arc<Task>], spec_version: u64) -> Vec<Predecessor> {
-    let mut predecessors = Vec::new();
-    let placed = earlier.iter().rev().filter(|task| task.node.is_some());
-    for task in placed.take_while(|task| task.desired < TaskState::Remove) {
-        let same_spec = task.spec_version == spec_version;
-        predecessors.push(Predecessor { task: task.id, same_spec });
-        if task.had_container() {
-            break;
-        }
-    }
-    predecessors
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::TaskState;
 
+use super::files;
 use crate::store::{Changes, Object, Task};
 
 /// Ended tasks kept in each slot, as in Swarm.
@@ -15,7 +16,7 @@ pub(super) fn reap(tasks: &mut Vec<&Arc<Task>>, wanted: bool, changes: &mut Chan
     let ended = tasks.iter().filter(|task| task.state().is_terminal()).count();
     let mut too_many = if wanted { ended.saturating_sub(KEPT_PER_SLOT) } else { 0 };
     // The next of the slot goes on from it, however many came to nothing since.
-    let last = tasks.iter().rfind(|task| task.had_container()).map(|task| task.id);
+    let last = files::holder(tasks).map(|task| task.id);
     tasks.retain(|task| {
         let is_ended = task.state().is_terminal();
         let is_old = is_ended && too_many > 0;

@@ -32,6 +32,8 @@ pub(super) struct Wanted {
     pub(super) asleep: BTreeSet<Slot>,
     /// Of those, the ones whose nodes get no other task: what they have goes on.
     pub(super) paused: BTreeSet<Slot>,
+    /// Those of a global service whose nodes are drained.
+    pub(super) drained: BTreeSet<Slot>,
 }
 
 /// Why a task is to go from its node.

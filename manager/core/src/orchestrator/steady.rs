@@ -17,7 +17,7 @@ use super::memory::Memory;
 use super::restart::{Decision, brake, decide, hold, is_done};
 use super::slots::{Fit, Leaving, by_slot};
 use super::updater::{self, Plan};
-use super::{dependency, global, is_passed_by, making, out_of_reach, reaper, replicated};
+use super::{dependency, files, global, making, out_of_reach, reaper, replicated};
 use super::{spend, stop, take_away};
 use crate::allocator;
 use crate::companion;
@@ -41,6 +41,14 @@ pub(super) fn reconcile(
         let is_wanted = wanted.slots.contains_key(slot)
             || wanted.asleep.contains(slot)
             || is_done_there(store, service, tasks);
+        // Its node keeps what it has written until it is in service again.
+        let is_put_by =
+            !is_wanted && wanted.drained.contains(slot) && files::holder(tasks).is_some();
+        for task in tasks.iter().filter(|_| is_put_by) {
+            let reason = || global::words(store, service, task.only_node);
+            stop(task, TaskState::Shutdown, reason, context, changes);
+        }
+        let is_wanted = is_wanted || is_put_by;
         if !is_wanted {
             for task in tasks.iter() {
                 let reason = || match service.is_global() {
@@ -141,7 +149,7 @@ impl SlotPass<'_> {
         }
         let newest = (self.pass.spec, self.pass.service.spec_version);
         if let Some(current) = current {
-            if current.state() == TaskState::Ready && self.lacks_files(current) {
+            if self.lacks_files(current) {
                 let reason = || "another has gone on with the slot's files meanwhile".to_owned();
                 stop(current, TaskState::Shutdown, reason, context, changes);
                 return self.fill(newest, context, changes);
@@ -211,11 +219,15 @@ impl SlotPass<'_> {
         has_begun && !self.is_current(task) && !self.pass.is_proven
     }
 
-    /// Whether one that has come after it has the files that it would go on with. Who is made now is told
-    /// of that one.
+    /// Whether it is about to start, and one that has come after it has the files that it would go on with. Who is made now
+    /// is told of that one. Not before: it would begin to get ready anew with each that stands in.
     fn lacks_files(&self, current: &Task) -> bool {
-        let is_known = |task: &Task| current.predecessors.iter().any(|one| one.task == task.id);
-        self.live().any(|task| self.stands_in(task) && task.had_container() && !is_known(task))
+        let Some(holder) = files::holder(self.tasks) else { return false };
+        let is_next = match current.state() {
+            TaskState::Ready => true,
+            state => state < TaskState::Ready && !self.live().any(|task| task.id != current.id),
+        };
+        is_next && holder.order() > current.order()
     }
 
     fn leaving(&self, task: &Task) -> Option<Leaving> {
@@ -309,7 +321,7 @@ impl SlotPass<'_> {
         }
         spend(self.tasks, current, context, changes);
         for ended in self.tasks.iter().filter(|task| task.id != current.id) {
-            if ended.state().is_terminal() && !is_passed_by(ended, current) {
+            if ended.state().is_terminal() && !files::is_passed_by(ended, current, self.tasks) {
                 stop(ended, TaskState::Shutdown, String::new, context, changes);
             }
         }
