@@ -37,7 +37,7 @@ pub(crate) use lease::Lease;
 pub(crate) use payload::Payloads;
 pub(crate) use ports::{PortError, Ports, Publisher};
 pub(crate) use records::Records;
-pub(crate) use reports::Reports;
+pub(crate) use reports::{Reports, shorten};
 pub(crate) use status::StatusStore;
 pub(crate) use uplink::Uplink;
 pub(crate) use volume::{Volume, VolumeError, Volumes};

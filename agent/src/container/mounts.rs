@@ -7,6 +7,7 @@ use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use rustix::fs::{FileType, OFlags, ResolveFlags};
 use rustix::io::Errno;
+use shoal_files::excerpt::excerpt;
 use shoal_files::{Folder, kind, split};
 use shoal_image::{Snapshot, remove_tree};
 use shoal_proto::host_path::names_file;
@@ -65,11 +66,11 @@ pub(crate) fn wanted(
 
 fn target(text: &str) -> Result<PathBuf, String> {
     if !text.starts_with('/') {
-        return Err(format!("mount target {text:?} is not an absolute path"));
+        return Err(format!("mount target {:?} is not an absolute path", excerpt(text)));
     }
     match clean(Path::new(text)) {
         target if target == Path::new("/") => {
-            Err(format!("mount target {text:?} is the root itself"))
+            Err(format!("mount target {:?} is the root itself", excerpt(text)))
         }
         target => Ok(target),
     }

@@ -4,8 +4,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use prost::Message as _;
 use shoal_proto::v1::{TaskStatus, TaskStatusUpdate};
 use tokio::sync::Notify;
+
+/// Characters of a text for people; the managers keep no more. An error may repeat whatever an image says.
+const LONGEST_TEXT: usize = 4096;
+/// Bytes after which a message takes no further status. A manager ends the session for one of four times that.
+const MOST_AT_ONCE: usize = 1 << 20;
+
+/// Leaves of a status's texts what is worth keeping and sending.
+pub(crate) fn shorten(status: &mut TaskStatus) {
+    for text in [&mut status.message, &mut status.error, &mut status.afresh] {
+        if let Some((end, _)) = text.char_indices().nth(LONGEST_TEXT) {
+            *text = text[..end].to_owned();
+        }
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct Reports {
@@ -24,7 +39,8 @@ impl Reports {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn put(&self, task: &str, status: TaskStatus) {
+    pub(crate) fn put(&self, task: &str, mut status: TaskStatus) {
+        shorten(&mut status);
         let mut state = self.state();
         state.newest.insert(task.to_owned(), status);
         state.unsent.insert(task.to_owned());
@@ -59,11 +75,36 @@ impl Reports {
 
     fn take_now(&self) -> Vec<TaskStatusUpdate> {
         let mut state = self.state();
-        let unsent = std::mem::take(&mut state.unsent);
-        let update = |task: String| {
-            let status = state.newest.get(&task)?.clone();
-            Some(TaskStatusUpdate { task_id: task, status: Some(status) })
-        };
-        unsent.into_iter().filter_map(update).collect()
+        let (mut taken, mut size) = (Vec::new(), 0);
+        while size < MOST_AT_ONCE
+            && let Some(task_id) = state.unsent.pop_first()
+        {
+            let Some(status) = state.newest.get(&task_id).cloned() else { continue };
+            let update = TaskStatusUpdate { task_id, status: Some(status) };
+            size += update.encoded_len();
+            taken.push(update);
+        }
+        taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn no_message_is_too_large_whatever_tasks_have_to_say() {
+        let reports = Reports::default();
+        for (task, length) in [5 << 20].into_iter().chain([4000; 2000]).enumerate() {
+            let status = TaskStatus { error: "e".repeat(length), ..TaskStatus::default() };
+            reports.put(&task.to_string(), status);
+        }
+        let mut heard = 0;
+        while heard < 2001 {
+            let updates = reports.take().await;
+            let size: usize = updates.iter().map(TaskStatusUpdate::encoded_len).sum();
+            assert!(size < 2 * MOST_AT_ONCE, "{size}");
+            heard += updates.len();
+        }
     }
 }

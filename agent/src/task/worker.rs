@@ -15,7 +15,7 @@ use super::inheritance::{self, Claim};
 use super::stop::stop;
 use super::{assigned, cleanup, container, fence};
 use crate::container::{UNKNOWN_END, health, hook};
-use crate::node::Node;
+use crate::node::{Node, shorten};
 
 /// What a task says while its hooks run.
 const HOOKS: &str = "runs its post_start hooks";
@@ -390,6 +390,7 @@ impl Worker {
             Err(Refusal::Rejected(error)) => (TaskState::Rejected, "rejected", error),
         };
         self.status.error = error;
+        shorten(&mut self.status);
         self.set(SystemTime::now(), state, message);
         self.keep();
         cleanup::release_run(&self.node, &self.task.id).await;

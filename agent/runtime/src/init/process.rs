@@ -15,6 +15,7 @@ use nix::unistd::{
 use oci_spec::runtime::{PosixRlimitType, Process};
 use rustix::fs::OFlags;
 use rustix::thread::CapabilitySet;
+use shoal_files::excerpt::excerpt;
 
 use super::terminal;
 use super::user::{self, Identity};
@@ -274,7 +275,7 @@ impl Prepared {
     /// Gives up what the command must not have and becomes it, or has it made by `crossing`. Returns only what went
     /// wrong.
     pub(crate) fn exec(self, crossing: Option<&Crossing>) -> ExecFailure {
-        let name = self.args[0].clone();
+        let name = excerpt(&self.args[0]);
         self.become_command(crossing).unwrap_or_else(|failure| match failure {
             Failure::NotFound => ExecFailure {
                 code: NOT_FOUND,
@@ -396,7 +397,7 @@ impl Prepared {
                 Some(libc::ENOENT) => "there is no such folder in the container".to_owned(),
                 _ => error.to_string(),
             };
-            Failure::Denied(format!("working directory {}: {why}", cwd.display()))
+            Failure::Denied(format!("working directory {}: {why}", excerpt(&cwd.to_string_lossy())))
         })
     }
 
