@@ -315,6 +315,8 @@ fn what_has_started_first_and_failed_leaves_the_files_to_the_one_that_ran_on() {
         assert_eq!(found_at_start(&agent, "db", starts), "start kept own");
         until("it runs", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
     }
+    let state = agent.must(&["service", "inspect", "-f", "{{.UpdateStatus.State}}", "db"]);
+    assert_eq!(state, "rollback_completed\n", "a crash begins no update");
 }
 
 #[test]
@@ -335,21 +337,6 @@ fn a_task_that_is_late_goes_on_from_one_that_has_stood_in_and_crashed() {
     agent.must(&["node", "update", "--label-add", "x=1", node.trim()]);
     let found = found_at_start(&agent, "db", 3);
     assert!(found.starts_with("start kept"), "{found}");
-}
-
-#[test]
-fn a_global_service_finds_its_files_after_a_drain() {
-    let _turn = turn();
-    if skip() {
-        return;
-    }
-    let agent = start();
-    make(&agent, "each", "100ms", &["--mode", "global"]);
-    let node = agent.must(&["node", "ls", "-q"]);
-    agent.must(&["node", "update", "--availability", "drain", node.trim()]);
-    until("it has stopped", || agent.must(&["ps", "-q"]), String::is_empty);
-    agent.must(&["node", "update", "--availability", "active", node.trim()]);
-    assert_eq!(found_at_start(&agent, "each", 2), "start kept own");
 }
 
 #[test]

@@ -52,7 +52,12 @@ pub(super) async fn run(
     let claim = match status.state() < TaskState::Starting {
         true => Some(claim),
         false => {
-            claim.settle();
+            // One that has ended is past nobody who still runs.
+            if status.state().is_terminal() {
+                drop(claim)
+            } else {
+                claim.settle()
+            }
             None
         }
     };

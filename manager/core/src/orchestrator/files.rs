@@ -45,10 +45,11 @@ pub(super) fn keeps_files(task: &Task) -> bool {
 
 /// Whether nobody goes on from one that has ended: the slot's task runs on another node, or an older one has outlived it.
 pub(super) fn is_passed_by(ended: &Task, current: &Task, tasks: &[&Arc<Task>]) -> bool {
-    let runs = |task: &Task| task.state() == TaskState::Running && task.had_container();
-    let outlives = |task: &&Arc<Task>| task.is_live() && runs(task) && task.order() < ended.order();
+    let has_run = |task: &Task| task.state() >= TaskState::Running && task.had_container();
+    let outlives =
+        |task: &&Arc<Task>| task.is_live() && has_run(task) && task.order() < ended.order();
     keeps_files(ended)
-        && ((ended.node != current.node && runs(current)) || tasks.iter().any(outlives))
+        && ((ended.node != current.node && has_run(current)) || tasks.iter().any(outlives))
 }
 
 #[cfg(test)]

@@ -62,8 +62,6 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
             continue;
         }
         if !eligible.fits(node, slot.is_some()) {
-            let is_drained = node.spec.availability() == NodeAvailability::Drain;
-            wanted.drained.extend(slot.filter(|_| is_drained));
             continue;
         }
         // It gets no other task: it can neither be updated nor run again.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
+use shoal_proto::v1::TaskState;
 
 use crate::companion;
 use crate::placement::{Broken, Rules};
@@ -32,8 +33,15 @@ pub(super) struct Wanted {
     pub(super) asleep: BTreeSet<Slot>,
     /// Of those, the ones whose nodes get no other task: what they have goes on.
     pub(super) paused: BTreeSet<Slot>,
-    /// Those of a global service whose nodes are drained.
-    pub(super) drained: BTreeSet<Slot>,
+}
+
+/// The task that a slot has had last. After a rollback that may be one which has outlived those that were made after it.
+pub(super) fn last<'t>(service: &Service, tasks: &[&'t Arc<Task>]) -> Option<&'t Arc<Task>> {
+    let stays = |task: &&&Arc<Task>| {
+        task.desired <= TaskState::Running && task.spec_version == service.spec_version
+    };
+    let any = || tasks.iter().rfind(|task| task.desired < TaskState::Remove);
+    tasks.iter().rfind(stays).or_else(any).copied()
 }
 
 /// Why a task is to go from its node.

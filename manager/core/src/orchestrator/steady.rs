@@ -15,7 +15,7 @@ use super::budget::Budget;
 use super::fence::{self, Lost};
 use super::memory::Memory;
 use super::restart::{Decision, brake, decide, hold, is_done};
-use super::slots::{Fit, Leaving, by_slot};
+use super::slots::{self, Fit, Leaving, by_slot};
 use super::updater::{self, Plan};
 use super::{dependency, files, global, making, out_of_reach, reaper, replicated};
 use super::{spend, stop, take_away};
@@ -41,14 +41,6 @@ pub(super) fn reconcile(
         let is_wanted = wanted.slots.contains_key(slot)
             || wanted.asleep.contains(slot)
             || is_done_there(store, service, tasks);
-        // Its node keeps what it has written until it is in service again.
-        let is_put_by =
-            !is_wanted && wanted.drained.contains(slot) && files::holder(tasks).is_some();
-        for task in tasks.iter().filter(|_| is_put_by) {
-            let reason = || global::words(store, service, task.only_node);
-            stop(task, TaskState::Shutdown, reason, context, changes);
-        }
-        let is_wanted = is_wanted || is_put_by;
         if !is_wanted {
             for task in tasks.iter() {
                 let reason = || match service.is_global() {
@@ -156,7 +148,7 @@ impl SlotPass<'_> {
             }
             return self.settle(current, budget, context, changes);
         }
-        let last = self.tasks.iter().rfind(|task| task.desired < TaskState::Remove);
+        let last = slots::last(self.pass.service, self.tasks);
         let has_begun = |last: &Task| self.is_current(last) || self.stands_in(last);
         let Some(last) = last.filter(|last| !has_begun(last)) else {
             return self.fill(newest, context, changes);

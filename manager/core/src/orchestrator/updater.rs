@@ -20,7 +20,7 @@ use shoal_proto::v1::{
 use super::budget::Budget;
 use super::memory::Memory;
 use super::restart::{Decision, decide, is_done};
-use super::slots::{Slots, Wanted};
+use super::slots::{self, Slots, Wanted};
 use crate::allocator;
 use crate::context::{Context, earliest};
 use crate::revision;
@@ -269,7 +269,7 @@ impl Updater<'_> {
             if let Some(words) = failure() {
                 return Stage::Failed(words, None);
             }
-            return match wanted().next_back() {
+            return match slots::last(self.service, tasks) {
                 None => Stage::Empty,
                 // It has done what it was for.
                 Some(last) if self.is_current(last) && is_done(last) => Stage::Good,
@@ -323,7 +323,7 @@ impl Updater<'_> {
 
     /// What it had last of the newest spec has ended for good.
     fn gets_no_other(&self, tasks: &[&Arc<Task>]) -> bool {
-        let last = tasks.iter().rfind(|task| task.desired < TaskState::Remove);
+        let last = slots::last(self.service, tasks);
         self.current(tasks).is_none() && last.is_some_and(|last| self.is_given_up(last))
     }
 
