@@ -161,7 +161,7 @@ impl Tasks {
         for (id, task) in self.assigned.tasks() {
             match self.workers.get(id) {
                 Some(worker) => {
-                    worker.desired.send_replace(task.desired_state());
+                    worker.desired.send_replace(inheritance::desired(task));
                     if let Some(by) = self.assigned.overtaken(&own, task, &self.node.ports.of(id)) {
                         worker.overtaken.send_replace(Some(by));
                     }
@@ -200,7 +200,7 @@ impl Tasks {
             let is_over = self.workers.get(&id).is_some_and(|worker| worker.handle.is_finished());
             if let Some(task) = self.assigned.tasks().get(&id).filter(|_| is_over) {
                 let state = self.node.statuses.status(&id).unwrap_or_default().state();
-                inheritance::leave(&self.node, task, state, task.desired_state()).await;
+                inheritance::leave(&self.node, task, state, inheritance::desired(task)).await;
             }
         }
     }
@@ -264,7 +264,7 @@ impl Tasks {
 }
 
 fn start(node: Node, task: Task, assigned: Assigned, claim: Claim) -> Worker {
-    let (desired, wanted) = watch::channel(task.desired_state());
+    let (desired, wanted) = watch::channel(inheritance::desired(&task));
     let (overtaken, lost) = watch::channel(None);
     let networks = assigned.networks().clone();
     let handle = tokio::spawn(worker::run(node, task.clone(), networks, wanted, lost, claim));

@@ -119,6 +119,7 @@ fn cluster(nodes: u64) -> Store {
                 moving: false,
                 predecessors: Vec::new(),
                 spent: false,
+                dormant: false,
                 companions: Vec::new(),
             };
             changes.push(Change::Put { expected: 0, object: task.into() });

@@ -587,6 +587,23 @@ fn published_ports_lead_to_the_container() {
 }
 
 #[test]
+fn what_is_unhealthy_is_checked_once_a_second_at_most() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let check = ["--health-cmd", "cat /proc/uptime >>/times; false", "--health-interval", "1ms"];
+    let ill = ["--health-retries", "1", "--name", "ill", "busybox", "sleep", "1000"];
+    agent.must(&[&["run", "-d"][..], &check, &ill].concat());
+    let times = || agent.ctl(&["exec", "ill", "cut", "-d ", "-f1", "/times"]).stdout;
+    let times = until("it was checked three times", times, |times| times.lines().count() >= 3);
+    let seconds: Vec<f64> = times.lines().map(|line| line.parse().unwrap()).collect();
+    assert!(seconds[2] - seconds[1] > 0.9, "{times}");
+}
+
+#[test]
 fn restarts_health_and_the_kernels_killer() {
     let _turn = turn();
     if skip() {

@@ -6,7 +6,7 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use shoal_tests::{Agent, Registry, skip, turn, until};
+use shoal_tests::{Agent, Managers, Registry, skip, turn, until};
 
 /// An agent with a busybox image.
 fn start() -> Agent {
@@ -317,6 +317,91 @@ fn what_has_started_first_and_failed_leaves_the_files_to_the_one_that_ran_on() {
     }
     let state = agent.must(&["service", "inspect", "-f", "{{.UpdateStatus.State}}", "db"]);
     assert_eq!(state, "rollback_completed\n", "a crash begins no update");
+}
+
+#[test]
+fn a_rollback_goes_back_to_the_files_that_a_task_which_started_first_has_not_had() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let order = ["--update-order", "start-first", "--update-failure-action", "rollback"];
+    make(&agent, "db", "100ms", &order);
+    let update = |options: &[&str]| {
+        agent.must(&[&["service", "update", "-q"][..], options, &["db"]].concat());
+    };
+    let until_one_runs = || {
+        until("it runs", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
+        until("one is left", || agent.must(&["ps", "-q"]).lines().count(), |count| *count == 1);
+    };
+    let until_back = |starts: usize| {
+        assert_eq!(found_at_start(&agent, "db", starts), "start kept own");
+        let state = || agent.must(&["service", "inspect", "-f", "{{.UpdateStatus.State}}", "db"]);
+        until("it is back", state, |state| state == "rollback_completed\n");
+    };
+    update(&["--rollback-monitor", "100ms"]);
+
+    // It takes over, and fails while it is watched.
+    update(&["-d", "--update-monitor", "1h", "-e", "A=1"]);
+    assert_eq!(found_at_start(&agent, "db", 2), "start");
+    until_one_runs();
+    let shown = agent.must(&["service", "ps", "db"]);
+    assert!(shown.contains("new files: the task before runs still"), "{shown}");
+    crash(&agent, "db");
+    until_back(3);
+
+    // The old one crashes while the new one has yet to become healthy, which it never does.
+    update(&["-d", "--health-cmd", "false", "--health-start-period", "1h"]);
+    assert_eq!(found_at_start(&agent, "db", 4), "start");
+    crash(&agent, "db");
+    until("it has ended", || agent.must(&["service", "ls"]), |list| list.contains("0/1"));
+    agent.must(&["service", "rollback", "-q", "db"]);
+    until_back(5);
+
+    // One that is complete is not undone: its files are the slot's.
+    update(&[
+        "--update-monitor",
+        "100ms",
+        "--args",
+        "sh -c 'touch /data/new; echo new; sleep 1000'",
+    ]);
+    let layers = || fs::read_dir(agent.dir().join("data/images/snapshots")).unwrap().count();
+    until("the older layers are gone", layers, |count| *count == 1);
+    agent.must(&["service", "rollback", "-q", "db"]);
+    waits_for(&agent, "db", "start new", 1);
+}
+
+#[test]
+fn a_rollback_goes_back_to_the_node_that_has_the_files() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let manager = &cluster.managers[0];
+    cluster.agents().into_iter().for_each(Agent::import_busybox);
+    let back = ["--update-failure-action", "rollback", "--rollback-monitor", "100ms"];
+    make(manager, "db", "100ms", &[&back[..], &["--constraint", "node.role==manager"]].concat());
+    let moved = ["--constraint-rm", "node.role==manager", "--constraint-add", "node.role==worker"];
+    let update = [&["service", "update", "-q", "--entrypoint", "/nope"][..], &moved, &["db"]];
+    assert_ne!(manager.ctl(&update.concat()).code, 0);
+    assert_eq!(found_at_start(manager, "db", 2), "start kept own");
+}
+
+#[test]
+fn a_global_service_finds_its_files_after_a_drain() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    make(&agent, "each", "100ms", &["--mode", "global"]);
+    let node = agent.must(&["node", "ls", "-q"]);
+    agent.must(&["node", "update", "--availability", "drain", node.trim()]);
+    until("it has stopped", || agent.must(&["ps", "-q"]), String::is_empty);
+    agent.must(&["node", "update", "--availability", "active", node.trim()]);
+    assert_eq!(found_at_start(&agent, "each", 2), "start kept own");
 }
 
 #[test]

@@ -4,9 +4,9 @@
 //!
 //! What has ended therefore keeps its writable layer for as long as another may come for it, and its
 //! volumes without a name until the managers have forgotten it. An attempt has them from before its
-//! container is made: which one that is, the managers see by its `container_id`.
+//! container is made: whose they were, the managers see by its `lineage`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use shoal_image::Image;
@@ -14,20 +14,15 @@ use shoal_proto::v1::{Predecessor, RestartCondition, Task, TaskState, TaskStatus
 
 use crate::node::Node;
 
-/// Who is to go on from whom on this node, as far as it is not done yet.
-#[derive(Debug, Default)]
-pub(crate) struct Succession(Mutex<Places>);
+/// Of a task that has had no container.
+const NO_LINEAGE: u64 = 0;
 
+/// The attempts on this node that others are yet to go on from, and how many.
 #[derive(Debug, Default)]
-struct Places {
-    /// Attempts that others are to go on from, and how many.
-    awaited: BTreeMap<String, usize>,
-    /// Those that had not ended when the next began.
-    passed: BTreeSet<String>,
-}
+pub(crate) struct Succession(Mutex<BTreeMap<String, usize>>);
 
 impl Succession {
-    fn lock(&self) -> MutexGuard<'_, Places> {
+    fn awaited(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -39,49 +34,64 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// One that an agent before this one has started has no claim any more.
     pub(super) fn new(node: &Node, task: &Task) -> Self {
         let predecessors = task.predecessors.iter().map(|one| one.task_id.clone()).collect();
         let claim = Self { node: node.clone(), predecessors };
-        let mut places = node.succession.lock();
+        let mut awaited = node.succession.awaited();
         for one in &claim.predecessors {
-            *places.awaited.entry(one.clone()).or_default() += 1;
+            *awaited.entry(one.clone()).or_default() += 1;
         }
-        drop(places);
+        drop(awaited);
         claim
-    }
-
-    /// The task has what it gets: whatever of its predecessors ends later leaves nothing to anybody.
-    pub(super) fn settle(self) {
-        let is_over = |task: &String| self.node.statuses.status(task).is_none_or(is_over);
-        let later = self.predecessors.iter().filter(|task| !is_over(task)).cloned();
-        let later: Vec<String> = later.collect();
-        self.node.succession.lock().passed.extend(later);
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut places = self.node.succession.lock();
+        let mut awaited = self.node.succession.awaited();
         for one in &self.predecessors {
-            if let Some(count) = places.awaited.get_mut(one) {
+            if let Some(count) = awaited.get_mut(one) {
                 *count -= 1;
                 if *count == 0 {
-                    places.awaited.remove(one);
+                    awaited.remove(one);
                 }
             }
         }
     }
 }
 
-/// Hands over what there is; says why there is no writable layer to go on with where there could have
-/// been one.
+/// What a task begins with.
+pub(super) struct Inheritance {
+    /// As [`TaskStatus::lineage`].
+    pub(super) lineage: u64,
+    /// Why there is no writable layer to go on with where there could have been one.
+    pub(super) afresh: &'static str,
+}
+
+/// Hands over the files of the first lineage that is here and that nobody is writing to. Others stay as they are: the slot
+/// may go back to them.
 ///
 /// # Errors
 /// Something is there and can't be handed over: an attempt without it would seem to have lost it.
-pub(super) async fn take_over(node: &Node, task: &Task, image: &Image) -> Result<String, String> {
-    let is_ended = |one: &&Predecessor| node.statuses.status(&one.task_id).is_some_and(is_over);
-    let ended: Vec<&Predecessor> = task.predecessors.iter().filter(is_ended).collect();
+pub(super) async fn take_over(
+    node: &Node,
+    task: &Task,
+    image: &Image,
+) -> Result<Inheritance, String> {
+    let here = task.predecessors.iter();
+    let here = here.filter_map(|one| Some((one, node.statuses.status(&one.task_id)?)));
+    let here: Vec<(&Predecessor, TaskStatus)> = here.collect();
+    let is_free = |lineage: &u64| {
+        here.iter().all(|(_, status)| status.lineage != *lineage || status.state().is_terminal())
+    };
+    let lineages = here.iter().map(|(_, status)| status.lineage);
+    let lineage = lineages.filter(|lineage| *lineage != NO_LINEAGE).find(is_free);
+    // One without may have been cut off while it took them over.
+    let gives = |status: &TaskStatus| {
+        status.state().is_terminal() && [lineage, Some(NO_LINEAGE)].contains(&Some(status.lineage))
+    };
+    let ended: Vec<&Predecessor> =
+        here.iter().filter(|(_, status)| gives(status)).map(|(one, _)| *one).collect();
     for older in &ended {
         let (volumes, from, to) = (node.clone(), older.task_id.clone(), task.id.clone());
         let handed_over =
@@ -104,40 +114,37 @@ pub(super) async fn take_over(node: &Node, task: &Task, image: &Image) -> Result
         // Of another spec or image, or older still.
         node.images.remove_snapshot(&older.task_id).await.map_err(files)?;
     }
-    let is_here = |one: &Predecessor| node.statuses.status(&one.task_id).is_some();
-    let words = match task.predecessors.last() {
+    let runs = here.iter().any(|(_, status)| status.state() == TaskState::Running);
+    let afresh = match lineage.and(ended.first().copied()).or(task.predecessors.first()) {
         _ if goes_on => "",
         None => "",
+        Some(_) if lineage.is_none() && runs => "new files: the task before runs still",
+        Some(last) if node.statuses.status(&last.task_id).is_none() => {
+            "new files: the ones before are on another node"
+        }
         Some(last) if !last.same_spec => "new files: the spec is another",
-        Some(last) if !is_here(last) => "new files: the ones before are on another node",
         Some(_) if had_layer => "new files: the image is another",
-        Some(_) if ended.is_empty() => "new files: the task before runs still",
         Some(_) => "new files: the ones before are gone",
     };
-    Ok(words.to_owned())
-}
-
-fn is_over(status: TaskStatus) -> bool {
-    status.state().is_terminal()
+    let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
+    Ok(Inheritance { lineage: lineage.unwrap_or(own), afresh })
 }
 
 /// Takes the writable layer away of one that has ended, unless another attempt may come for it.
 pub(super) async fn leave(node: &Node, task: &Task, state: TaskState, desired: TaskState) {
+    let is_awaited = || node.succession.awaited().contains_key(&task.id);
     // One that is to be removed goes with all that it has.
-    let is_kept = desired < TaskState::Remove && {
-        let mut places = node.succession.lock();
-        // Only what is stopped has made way for the next. Who is outlived has passed nobody.
-        let is_passed = places.passed.remove(&task.id) && desired > TaskState::Running;
-        places.passed.retain(|one| task.predecessors.iter().all(|own| own.task_id != *one));
-        places.awaited.contains_key(&task.id)
-            || (!is_passed && !task.spent && gets_another(task, state))
-    };
-    if is_kept {
+    if desired < TaskState::Remove && (gets_another(task, state) || is_awaited()) {
         return;
     }
     if let Err(error) = node.images.remove_snapshot(&task.id).await {
         tracing::warn!(task.id = task.id, %error, "can't take away the writable layer");
     }
+}
+
+/// What the managers want of a task, for its container: that of a spent one is to be removed.
+pub(super) fn desired(task: &Task) -> TaskState {
+    if task.spent { TaskState::Remove } else { task.desired_state() }
 }
 
 /// Whether its slot may have a further attempt of its spec. What the managers have ended, they may want

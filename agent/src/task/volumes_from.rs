@@ -51,15 +51,19 @@ pub(super) fn absent<'a>(node: &Node, task: &'a Task) -> Option<&'a str> {
     })
 }
 
-/// The last task with a container in the slot that the managers have chosen: it has taken over what was there. None
-/// where the service was to have no task.
+/// Who has the files of the task that the managers have chosen: that one, or one after it in its slot; where those are not
+/// here, the slot's last with a container. None where the service was to have no task.
 fn owner<'a>(node: &Node, here: &'a [Task], task: &Task, service: &str) -> Option<&'a Task> {
     let chosen = task.companions.iter().find(|one| one.service == service)?;
-    let had_container = |one: &&Task| {
-        let status = node.statuses.status(&one.id);
-        status.is_some_and(|status| !status.container_id.is_empty())
+    let lineage = |id: &str| {
+        let status = node.statuses.status(id).filter(|status| !status.container_id.is_empty());
+        status.map(|status| status.lineage)
     };
-    let of_slot = |one: &&Task| one.service_name == service && one.slot == chosen.slot;
-    let tasks = here.iter().filter(of_slot).filter(had_container);
-    tasks.max_by_key(|one| one.meta.map_or(0, |meta| meta.created_version))
+    let wanted = lineage(&chosen.task_id);
+    let tasks = here.iter().filter(|one| one.service_name == service && one.slot == chosen.slot);
+    let ranked = tasks.filter_map(|one| {
+        let made = one.meta.map_or(0, |meta| meta.created_version);
+        Some(((!one.spent, Some(lineage(&one.id)?) == wanted, made), one))
+    });
+    ranked.max_by_key(|(rank, _)| *rank).map(|(_, one)| one)
 }

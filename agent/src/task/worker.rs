@@ -49,18 +49,8 @@ pub(super) async fn run(
     claim: Claim,
 ) {
     let status = node.statuses.status(&task.id).unwrap_or_default();
-    let claim = match status.state() < TaskState::Starting {
-        true => Some(claim),
-        false => {
-            // One that has ended is past nobody who still runs.
-            if status.state().is_terminal() {
-                drop(claim)
-            } else {
-                claim.settle()
-            }
-            None
-        }
-    };
+    // One that an agent before this one has started has what it gets.
+    let claim = (status.state() < TaskState::Starting).then_some(claim);
     let mut worker = Worker { node, task, networks, desired, overtaken, status, claim };
     if worker.status.state().is_terminal() {
         // Over before this agent began: the manager may not have heard.
@@ -171,13 +161,13 @@ impl Worker {
         self.status.ports = container::pick_ports(&self.node, &self.task).await?;
         self.report(TaskState::Starting, "starting");
         let taken_over = inheritance::take_over(&self.node, &self.task, &prepared).await;
-        self.status.afresh = taken_over.map_err(Refusal::Rejected)?;
-        // From here on the slot's files are this one's, whatever becomes of it.
+        let inherited = taken_over.map_err(Refusal::Rejected)?;
+        // From here on the files are this one's, whatever becomes of it.
+        self.status.afresh = inherited.afresh.to_owned();
+        self.status.lineage = inherited.lineage;
         self.status.container_id.clone_from(&self.task.id);
         self.keep();
-        if let Some(claim) = self.claim.take() {
-            claim.settle();
-        }
+        self.claim = None;
         let pid = container::start(&self.node, &self.task, &self.networks, prepared).await?;
         self.status.pid = pid;
         let started_at = SystemTime::now();

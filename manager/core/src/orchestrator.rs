@@ -123,9 +123,9 @@ pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
     let mut live = 0;
     for task in store.service_tasks(service.id) {
         if task.state().is_terminal() {
-            // What it has left is to go when another of its slot runs elsewhere.
+            // What it has left is to go when another of its slot runs with other files.
             if files::keeps_files(task)
-                && store.service_tasks(service.id).any(|one| is_elsewhere(task, one))
+                && store.service_tasks(service.id).any(|one| has_other_files(task, one))
             {
                 return false;
             }
@@ -196,14 +196,16 @@ fn out_of_reach() -> String {
     "its node is out of reach".to_owned()
 }
 
-/// Whether the slot of one that has ended goes on on another node.
-fn is_elsewhere(ended: &Task, other: &Task) -> bool {
-    other.slot == ended.slot && other.node != ended.node && !other.state().is_terminal()
+/// Whether the slot of one that has ended may go on without its files.
+fn has_other_files(ended: &Task, other: &Task) -> bool {
+    other.slot == ended.slot
+        && other.status.lineage != ended.status.lineage
+        && !other.state().is_terminal()
 }
 
-/// Has the nodes let go of what earlier attempts in a slot have left, once nobody goes on from it.
-fn spend(tasks: &[&Arc<Task>], current: &Task, context: &Context<'_>, changes: &mut Changes) {
-    for task in tasks.iter().filter(|task| files::is_passed_by(task, current, tasks)) {
+/// Has the nodes let go of what these have left.
+fn spend(tasks: &[&Arc<Task>], context: &Context<'_>, changes: &mut Changes) {
+    for task in tasks {
         let desired = task.desired.max(TaskState::Shutdown);
         changes.update(context, Task { spent: true, desired, ..(***task).clone() });
     }
@@ -225,6 +227,15 @@ fn stop(
         changes.delete(&Object::from(task.clone()));
         return;
     }
+    changes.update(context, stopped(task, desired, reason, context));
+}
+
+fn stopped(
+    task: &Task,
+    desired: TaskState,
+    reason: impl FnOnce() -> String,
+    context: &Context<'_>,
+) -> Task {
     let mut task = task.clone();
     task.desired = desired;
     // The first reason is the one that holds.
@@ -236,7 +247,7 @@ fn stop(
         task.status.since = Some(context.stamp());
         task.status.message = "stopped before it had a node".to_owned();
     }
-    changes.update(context, task);
+    task
 }
 
 #[cfg(test)]

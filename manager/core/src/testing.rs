@@ -324,6 +324,7 @@ pub(crate) fn task(number: u128, service: &Service, slot: u64) -> Task {
         moving: false,
         predecessors: Vec::new(),
         spent: false,
+        dormant: false,
         companions: Vec::new(),
     }
 }

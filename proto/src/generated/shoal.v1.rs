@@ -2061,6 +2061,10 @@ pub struct TaskStatus {
     /// files; empty when it has, or when there was none.
     #[prost(string, tag = "11")]
     pub afresh: ::prost::alloc::string::String,
+    /// Tasks that have handed their files on, one to the next, have the same: the created_version
+    /// of the first. Set with container_id.
+    #[prost(uint64, tag = "12")]
+    pub lineage: u64,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";
@@ -2151,13 +2155,16 @@ pub struct Task {
     /// It is to be replaced by one elsewhere.
     #[prost(bool, tag = "20")]
     pub moving: bool,
-    /// The attempts in its slot that it goes on from, the newest first: the last that had a
-    /// container, and those after it that came to none.
+    /// The attempts in its slot whose files it may go on with, the most wanted first, then those
+    /// that are not known to have had a container. It takes the first lineage that its node has.
     #[prost(message, repeated, tag = "21")]
     pub predecessors: ::prost::alloc::vec::Vec<Predecessor>,
-    /// It has ended, and another of its slot runs on another node: nobody goes on from it.
+    /// Its slot has gone on with other files: nobody goes on from it.
     #[prost(bool, tag = "22")]
     pub spent: bool,
+    /// A global service's: it was stopped since its node is drained, which keeps its files.
+    #[prost(bool, tag = "23")]
+    pub dormant: bool,
     /// Tasks whose namespaces or volumes it shares; given by the scheduler.
     #[prost(message, repeated, tag = "30")]
     pub companions: ::prost::alloc::vec::Vec<Companion>,

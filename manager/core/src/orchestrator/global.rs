@@ -1,14 +1,17 @@
 //! Services with a task on each node: every node that fits has a slot of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
 
 use super::slots::{Slots, Wanted};
+use super::{files, stopped};
 use crate::companion::Hosts;
+use crate::context::Context;
 use crate::placement::Rules;
-use crate::store::{Node, Service, Slot, Store};
+use crate::store::{Changes, Node, Service, Slot, Store, Task};
 
 /// Which nodes are to have a task of a service: those that it says, and of them those where the services have one that
 /// it can only run beside.
@@ -79,6 +82,30 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
         wanted.slots.insert(slot, Some(node.id));
     }
     wanted
+}
+
+/// Stops the tasks of a slot whose node is drained, and says whether it is one: the node keeps their files until it is in
+/// service again.
+pub(super) fn put_by(
+    store: &Store,
+    service: &Service,
+    tasks: &[&Arc<Task>],
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> bool {
+    let Some(node) = tasks.last().and_then(|task| store.node(task.only_node?)) else {
+        return false;
+    };
+    let is_drained = node.spec.availability() == NodeAvailability::Drain;
+    if !is_drained || files::holders(tasks).is_empty() {
+        return false;
+    }
+    for task in tasks.iter().filter(|task| !task.dormant && task.desired < TaskState::Remove) {
+        let reason = || words(store, service, task.only_node);
+        let stopped = stopped(task, TaskState::Shutdown, reason, context);
+        changes.update(context, Task { dormant: true, ..stopped });
+    }
+    true
 }
 
 /// Nodes that are to have a task of the service: of those that can be reached.

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use shoal_proto::v1::{ConcurrencyPolicy, RestartCondition, RestartPolicy, TaskSpec, TaskState};
 
 use super::fence::Lost;
+use super::files;
 use super::memory::Memory;
 use super::restart::{Decision, brake, decide, hold};
 use super::slots::{Slots, Wanted, by_slot};
@@ -194,7 +195,7 @@ impl Run<'_> {
         if has_completed(self.service, tasks) {
             self.completed += 1;
             if let Some(done) = tasks.iter().rfind(|task| task.state() == TaskState::Complete) {
-                spend(tasks, done, context, changes);
+                spend(&files::passed_by(done, tasks, true), context, changes);
             }
             return;
         }
@@ -233,7 +234,7 @@ impl Run<'_> {
                 continue;
             }
             self.release(task, context, changes);
-            spend(tasks, task, context, changes);
+            spend(&files::passed_by(task, tasks, true), context, changes);
         }
         if is_taken {
             self.live += 1;

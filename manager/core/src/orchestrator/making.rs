@@ -45,6 +45,7 @@ pub(super) fn task(
         moving: false,
         predecessors: files::predecessors(earlier, spec_version),
         spent: false,
+        dormant: false,
         companions: Vec::new(),
     }
 }

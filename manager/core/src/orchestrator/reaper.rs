@@ -15,14 +15,14 @@ const KEPT_PER_SLOT: usize = 5;
 pub(super) fn reap(tasks: &mut Vec<&Arc<Task>>, wanted: bool, changes: &mut Changes) {
     let ended = tasks.iter().filter(|task| task.state().is_terminal()).count();
     let mut too_many = if wanted { ended.saturating_sub(KEPT_PER_SLOT) } else { 0 };
-    // The next of the slot goes on from it, however many came to nothing since.
-    let last = files::holder(tasks).map(|task| task.id);
+    // The next of the slot goes on from one of them, however many came to nothing since.
+    let holders = if too_many > 0 { files::holders(tasks) } else { Vec::new() };
+    let holds = |task: &Task| holders.iter().any(|holder| holder.id == task.id);
     tasks.retain(|task| {
         let is_ended = task.state().is_terminal();
         let is_old = is_ended && too_many > 0;
         too_many -= usize::from(is_old);
-        let is_spent =
-            is_ended && ((is_old && last != Some(task.id)) || task.desired == TaskState::Remove);
+        let is_spent = is_ended && ((is_old && !holds(task)) || task.desired == TaskState::Remove);
         if is_spent {
             changes.delete(&Object::Task(Arc::clone(task)));
         }

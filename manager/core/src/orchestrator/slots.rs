@@ -36,12 +36,13 @@ pub(super) struct Wanted {
 }
 
 /// The task that a slot has had last. After a rollback that may be one which has outlived those that were made after it.
+/// None where its node is back from a drain: that is filled as a new one is, whatever has been deployed since.
 pub(super) fn last<'t>(service: &Service, tasks: &[&'t Arc<Task>]) -> Option<&'t Arc<Task>> {
     let stays = |task: &&&Arc<Task>| {
         task.desired <= TaskState::Running && task.spec_version == service.spec_version
     };
     let any = || tasks.iter().rfind(|task| task.desired < TaskState::Remove);
-    tasks.iter().rfind(stays).or_else(any).copied()
+    tasks.iter().rfind(stays).or_else(any).copied().filter(|task| !task.dormant)
 }
 
 /// Why a task is to go from its node.

@@ -41,6 +41,8 @@ pub(super) fn reconcile(
         let is_wanted = wanted.slots.contains_key(slot)
             || wanted.asleep.contains(slot)
             || is_done_there(store, service, tasks);
+        let is_dormant = !is_wanted && global::put_by(store, service, tasks, context, changes);
+        let is_wanted = is_wanted || is_dormant;
         if !is_wanted {
             for task in tasks.iter() {
                 let reason = || match service.is_global() {
@@ -55,7 +57,7 @@ pub(super) fn reconcile(
     }
     let plan = updater::plan(store, service, &slots, &wanted, memory, context, changes);
     // It has another spec now: the next pass is about that.
-    let Plan { mut budget, start_first, is_proven, mut wake_at } = plan?;
+    let Plan { mut budget, start_first, is_proven, is_updated, mut wake_at } = plan?;
     wake_at = earliest(wake_at, fences_fall);
     let unmet = dependency::unmet(store, service);
     let spec = service.task_spec();
@@ -68,6 +70,7 @@ pub(super) fn reconcile(
         memory,
         start_first: start_first && !spec.fenced,
         is_proven,
+        is_updated,
         now: context.now,
     };
     // What does not run is updated first: it costs nobody anything.
@@ -112,6 +115,8 @@ struct Pass<'a> {
     start_first: bool,
     /// A task of the newest spec runs well.
     is_proven: bool,
+    /// No update goes on, and none is paused.
+    is_updated: bool,
     now: SystemTime,
 }
 
@@ -214,12 +219,12 @@ impl SlotPass<'_> {
     /// Whether it is about to start, and one that has come after it has the files that it would go on with. Who is made now
     /// is told of that one. Not before: it would begin to get ready anew with each that stands in.
     fn lacks_files(&self, current: &Task) -> bool {
-        let Some(holder) = files::holder(self.tasks) else { return false };
         let is_next = match current.state() {
             TaskState::Ready => true,
             state => state < TaskState::Ready && !self.live().any(|task| task.id != current.id),
         };
-        is_next && holder.order() > current.order()
+        let wanted = || files::wanted_by(self.tasks, current.spec_version);
+        is_next && wanted().first().is_some_and(|holder| holder.order() > current.order())
     }
 
     fn leaving(&self, task: &Task) -> Option<Leaving> {
@@ -311,9 +316,10 @@ impl SlotPass<'_> {
                 stop(other, TaskState::Shutdown, reason, context, changes);
             }
         }
-        spend(self.tasks, current, context, changes);
+        let passed = files::passed_by(current, self.tasks, self.pass.is_updated);
+        spend(&passed, context, changes);
         for ended in self.tasks.iter().filter(|task| task.id != current.id) {
-            if ended.state().is_terminal() && !files::is_passed_by(ended, current, self.tasks) {
+            if ended.state().is_terminal() && passed.iter().all(|one| one.id != ended.id) {
                 stop(ended, TaskState::Shutdown, String::new, context, changes);
             }
         }

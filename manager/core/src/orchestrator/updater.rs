@@ -37,6 +37,8 @@ pub(super) struct Plan {
     pub(super) start_first: bool,
     /// A task of the newest spec runs well.
     pub(super) is_proven: bool,
+    /// No update goes on, and none is paused.
+    pub(super) is_updated: bool,
     /// When this may be otherwise although nothing has happened.
     pub(super) wake_at: Option<SystemTime>,
 }
@@ -150,10 +152,11 @@ pub(super) fn plan(
             Some(updater.at_rest(&census, context, changes))
         }
         UpdateState::Paused | UpdateState::RollbackPaused => {
-            if census.is_all_good() {
+            let is_updated = census.is_all_good();
+            if is_updated {
                 updater.end(is_back, &census, context, changes);
             }
-            Some(updater.hold(&census))
+            Some(Plan { is_updated, ..updater.hold(&census) })
         }
         UpdateState::Updating | UpdateState::RollingBack => {
             updater.go_on(is_back, &census, context, changes)
@@ -352,7 +355,7 @@ impl Updater<'_> {
         let failed = census.retrying.clone();
         let budget = Budget { begin: free, take_over, retry: free, failed };
         let (start_first, is_proven) = (self.rules.start_first, census.good > 0);
-        Plan { budget, start_first, is_proven, wake_at: census.wake_at }
+        Plan { budget, start_first, is_proven, is_updated: false, wake_at: census.wake_at }
     }
 
     /// The same when none is to begin.
@@ -391,7 +394,7 @@ impl Updater<'_> {
             };
             self.put(update, context, changes);
         }
-        let mut plan = self.go(census);
+        let mut plan = Plan { is_updated: true, ..self.go(census) };
         plan.budget.begin = usize::MAX;
         // Nothing hangs on it otherwise.
         let has_older = census.preparing > 0 || !census.retrying.is_empty();
@@ -426,10 +429,11 @@ impl Updater<'_> {
                 }
             }
         }
-        if census.old + census.busy + census.empty == 0 {
+        let is_updated = census.old + census.busy + census.empty == 0;
+        if is_updated {
             self.end(is_back, census, context, changes);
         }
-        Some(self.go(census))
+        Some(Plan { is_updated, ..self.go(census) })
     }
 
     /// The revision to go back to, or why there is none, in words.

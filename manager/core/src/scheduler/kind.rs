@@ -179,7 +179,7 @@ impl Kind {
         }
     }
 
-    /// Where the attempt before it has left its files, while it may go there: what it had written to
+    /// Where an attempt before it has left its files, while it may go there: what it had written to
     /// its image's files and to volumes without a name is nowhere else. Where it was sent away from, and
     /// where it keeps being refused, it does not go back to.
     fn home(
@@ -189,18 +189,20 @@ impl Kind {
         loads: &Loads,
         now: SystemTime,
     ) -> Option<usize> {
-        let (newest, last) = (task.predecessors.first()?, task.predecessors.last()?);
-        let (newest, last) = (store.task(newest.task)?, store.task(last.task)?);
-        if last.moving || last.makes_room() || last.spec.placement != task.spec.placement {
-            return None;
-        }
-        let index = loads.index_of(last.node?)?;
-        let load = loads.at(index);
-        let refuses = newest.state() == TaskState::Rejected
-            && load.fails((self.service, self.spec_version), now);
-        let handed_over = self.handed_over(store, task, load.node.id);
-        let fits = filter::refusal(self, task, load, handed_over.as_ref()).is_none();
-        (fits && !refuses).then_some(index)
+        let earlier = || task.predecessors.iter().filter_map(|one| store.task(one.task));
+        let was_refused = earlier().max_by_key(|one| one.order())?.state() == TaskState::Rejected;
+        let has_files = earlier().any(|one| one.had_container());
+        earlier().filter(|last| last.had_container() || !has_files).find_map(|last| {
+            if last.moving || last.makes_room() || last.spec.placement != task.spec.placement {
+                return None;
+            }
+            let index = loads.index_of(last.node?)?;
+            let load = loads.at(index);
+            let refuses = was_refused && load.fails((self.service, self.spec_version), now);
+            let handed_over = self.handed_over(store, task, load.node.id);
+            let fits = filter::refusal(self, task, load, handed_over.as_ref()).is_none();
+            (fits && !refuses).then_some(index)
+        })
     }
 
     fn only(

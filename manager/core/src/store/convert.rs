@@ -251,6 +251,7 @@ impl From<&Task> for v1::Task {
             moving: task.moving,
             predecessors: task.predecessors.iter().map(Into::into).collect(),
             spent: task.spent,
+            dormant: task.dormant,
             companions: task.companions.iter().map(Into::into).collect(),
         }
     }
@@ -319,6 +320,7 @@ impl TryFrom<v1::Task> for Task {
                 .map(TryInto::try_into)
                 .collect::<Result<_, ConvertError>>()?,
             spent: task.spent,
+            dormant: task.dormant,
             companions: task
                 .companions
                 .into_iter()

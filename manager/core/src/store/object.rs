@@ -332,11 +332,13 @@ pub struct Task {
     pub job_iteration: u64,
     /// It is to be replaced by one elsewhere.
     pub moving: bool,
-    /// The attempts in its slot that it goes on from, the newest first: the last that had a container,
-    /// and those after it that came to none.
+    /// The attempts in its slot whose files it may go on with, the most wanted first, then those that are not known to
+    /// have had a container.
     pub predecessors: Vec<Predecessor>,
-    /// It has ended, and another of its slot runs on another node: nobody goes on from it.
+    /// Its slot has gone on with other files: nobody goes on from it.
     pub spent: bool,
+    /// A global service's: it was stopped since its node is drained, which keeps its files.
+    pub dormant: bool,
     /// Tasks whose namespaces or volumes it shares, once scheduled.
     pub companions: Vec<Companion>,
 }

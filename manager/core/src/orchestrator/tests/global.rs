@@ -4,12 +4,12 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     GlobalMode, NodeAvailability, NodeState, Placement, RestartCondition, RestartPolicy,
-    ServiceCounts, ServiceMode, TaskState,
+    ServiceCounts, ServiceMode, TaskState, UpdateState,
 };
 
 use super::{WEB, newest, picture, reconcile};
 use crate::orchestrator::counts;
-use crate::store::{Node, Service, Task};
+use crate::store::{Change, Node, Service, Task};
 use crate::testing::{Cluster, node, placed, service, spec_of, task_spec_of};
 
 /// Service web on nodes 1 to 3; all run.
@@ -79,6 +79,30 @@ fn each_node_that_fits_has_one_and_keeps_its_slot() {
     run(&mut cluster);
     assert_eq!(picture(&cluster), "1:running 2:running 3:running 4:running");
     assert_eq!(running_and_wanted(&cluster), (4, 4));
+}
+
+#[test]
+fn a_node_that_is_back_from_a_drain_runs_the_newest_spec_with_the_files_that_it_had() {
+    let mut cluster = everywhere();
+    let mut first = (**cluster.store.task(newest(&cluster, "web.2")).unwrap()).clone();
+    first.status.container_id = first.id.to_string();
+    cluster.apply(vec![Change::Report { task: first.id, status: first.status.clone() }]);
+    change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Drain));
+    cluster.agents();
+    reconcile(&mut cluster);
+    assert_eq!(picture(&cluster), "1:running 2:shutdown/shutdown 3:running");
+    // The others have been updated meanwhile.
+    let web = (**cluster.store.service(WEB).unwrap()).clone();
+    cluster.put(Service { spec_version: 2, ..web });
+    for slot in ["web.1", "web.3"] {
+        let task = (**cluster.store.task(newest(&cluster, slot)).unwrap()).clone();
+        cluster.put(Task { spec_version: 2, ..task });
+    }
+    change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Active));
+    assert_eq!(picture(&cluster), "1:running 2:shutdown/shutdown 2:new 3:running");
+    let next = cluster.store.task(newest(&cluster, "web.2")).unwrap();
+    assert_eq!((next.spec_version, next.predecessors[0].task), (2, first.id));
+    assert_eq!(cluster.store.service(WEB).unwrap().update.state(), UpdateState::None);
 }
 
 #[test]
