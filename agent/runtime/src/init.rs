@@ -6,6 +6,7 @@
 
 pub(crate) mod hooks;
 mod image;
+mod mount_options;
 pub(crate) mod mounts;
 pub(crate) mod nesting;
 mod ownership;

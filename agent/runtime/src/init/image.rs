@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, umount2};
 use oci_spec::runtime::Mount;
 
-use super::mounts::{Options, mount_layers, mount_root, open_part};
+use super::mount_options::Options;
+use super::mounts::{mount_layers, mount_root, open_part};
 use super::ownership;
 use crate::plan::Rootfs;
 use crate::spec::{LAYERS, UPPER, WORK};

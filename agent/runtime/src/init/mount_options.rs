@@ -1,0 +1,93 @@
+//! A spec's mount options (runtime-spec, config.md, "Linux mount options").
+
+use std::path::PathBuf;
+
+use nix::mount::MsFlags;
+use oci_spec::runtime::Mount;
+use rustix::fs::ResolveFlags;
+
+use super::propagation;
+use crate::spec::{NO_LINKS, PART, TOP_ALONE};
+
+/// Those of one mount.
+pub(super) struct Options {
+    pub(super) flags: MsFlags,
+    pub(super) propagation: Option<MsFlags>,
+    /// In a user namespace, its users own what theirs own on disk.
+    pub(super) map_owners: bool,
+    /// Of its source.
+    pub(super) part: Option<PathBuf>,
+    /// On the way to that part.
+    pub(super) refused_links: ResolveFlags,
+    /// What is mounted below it is not restricted.
+    pub(super) top_alone: bool,
+    pub(super) data: Vec<String>,
+}
+
+impl Options {
+    pub(super) fn of(entry: &Mount) -> Self {
+        Self::parse(entry.options().iter().flatten().map(String::as_str))
+    }
+
+    pub(super) fn is_bind(&self, entry: &Mount) -> bool {
+        entry.typ().as_deref().is_none_or(|kind| kind == "bind")
+            || self.flags.contains(MsFlags::MS_BIND)
+    }
+
+    fn parse<'a>(options: impl Iterator<Item = &'a str>) -> Self {
+        let mut parsed = Self {
+            flags: MsFlags::empty(),
+            propagation: None,
+            map_owners: false,
+            part: None,
+            refused_links: ResolveFlags::NO_MAGICLINKS,
+            top_alone: false,
+            data: Vec::new(),
+        };
+        for option in options {
+            let flag = match option {
+                "ro" => MsFlags::MS_RDONLY,
+                "nosuid" => MsFlags::MS_NOSUID,
+                "nodev" => MsFlags::MS_NODEV,
+                "noexec" => MsFlags::MS_NOEXEC,
+                "noatime" => MsFlags::MS_NOATIME,
+                "nodiratime" => MsFlags::MS_NODIRATIME,
+                "relatime" => MsFlags::MS_RELATIME,
+                "strictatime" => MsFlags::MS_STRICTATIME,
+                "sync" => MsFlags::MS_SYNCHRONOUS,
+                "bind" => MsFlags::MS_BIND,
+                "rbind" => MsFlags::MS_BIND | MsFlags::MS_REC,
+                "rw" | "defaults" | "suid" | "dev" | "exec" | "async" | "atime" | "diratime"
+                | "norelatime" | "nostrictatime" => MsFlags::empty(),
+                "idmap" => {
+                    parsed.map_owners = true;
+                    continue;
+                }
+                NO_LINKS => {
+                    parsed.refused_links = ResolveFlags::NO_SYMLINKS;
+                    continue;
+                }
+                TOP_ALONE => {
+                    parsed.top_alone = true;
+                    continue;
+                }
+                _ if option.starts_with(PART) => {
+                    parsed.part = option.strip_prefix(PART).map(PathBuf::from);
+                    continue;
+                }
+                _ => match propagation::parse(option) {
+                    Some(propagation) => {
+                        parsed.propagation = Some(propagation);
+                        continue;
+                    }
+                    None => {
+                        parsed.data.push(option.to_owned());
+                        continue;
+                    }
+                },
+            };
+            parsed.flags |= flag;
+        }
+        parsed
+    }
+}
