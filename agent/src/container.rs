@@ -17,6 +17,7 @@ mod namespaces;
 mod request;
 mod security;
 pub(crate) mod signal;
+mod sources;
 mod start;
 mod stop;
 mod users;

@@ -40,6 +40,8 @@ fn main() -> ExitCode {
     shoal_network::run_if_proxy(|profile| {
         shoal_runtime::confine(profile).map_err(std::io::Error::other)
     });
+    // Whoever has started it: a socket is made before its rights are set, and containers begin with this one, as with runc.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let arguments = Arguments::parse();
     if let Some(error) = arguments::hide_secrets() {
         let error = anyhow::Error::from(error).context(

@@ -12,6 +12,7 @@ pub mod device;
 pub mod excerpt;
 mod holes;
 mod pack;
+pub mod shared;
 mod walk;
 
 pub use attributes::{Attributes, is_portable};

@@ -48,8 +48,10 @@ pub(crate) struct Hierarchy {
     /// v1 controllers; empty for v2 and for named hierarchies.
     pub(crate) controllers: Vec<String>,
     pub(crate) v2: bool,
-    /// A v2 hierarchy that decides on limits and devices. Beside v1 it has at most some odd controller.
+    /// A v2 hierarchy that decides on limits. Beside v1 it has at most some odd controller.
     in_charge: bool,
+    /// It says which devices can be opened; v2 needs no controller for that.
+    rules_devices: bool,
 }
 
 /// The host's hierarchies.
@@ -73,8 +75,11 @@ impl Cgroups {
         let path = Path::new("/proc/self/mountinfo");
         // Paths of mounts may be any bytes.
         let text = fs::read(path).map_err(RuntimeError::io("read", path))?;
-        let text = String::from_utf8_lossy(&text);
-        let mut hierarchies: Vec<Hierarchy> = text.lines().filter_map(hierarchy).collect();
+        Self::among(&String::from_utf8_lossy(&text), parent)
+    }
+
+    fn among(mounts: &str, parent: &str) -> Result<Self, RuntimeError> {
+        let mut hierarchies: Vec<Hierarchy> = mounts.lines().filter_map(hierarchy).collect();
         if hierarchies.is_empty() {
             return Err(RuntimeError::Invalid(
                 "no cgroup hierarchy is mounted; mount cgroup2 on /sys/fs/cgroup".to_owned(),
@@ -82,9 +87,18 @@ impl Cgroups {
         }
         // Alone it is, whatever controllers the agent's own part of it has been given.
         let is_alone = hierarchies.iter().all(|hierarchy| hierarchy.v2);
+        let has_devices = hierarchies.iter().any(|hierarchy| hierarchy.rules_devices);
         for one in hierarchies.iter_mut().filter(|hierarchy| hierarchy.v2) {
             one.in_charge =
                 is_alone || ["memory", "cpu"].iter().any(|name| offers(&one.mount, name));
+            one.rules_devices = one.in_charge || !has_devices;
+        }
+        // Containers would open the host's disks.
+        if !hierarchies.iter().any(|hierarchy| hierarchy.rules_devices) {
+            return Err(RuntimeError::Invalid(
+                "no cgroup hierarchy can keep containers from devices; mount cgroup2, or v1's devices, in /sys/fs/cgroup"
+                    .to_owned(),
+            ));
         }
         Ok(Self { hierarchies, parent: parent.trim_matches('/').to_owned() })
     }
@@ -178,7 +192,13 @@ fn hierarchy(line: &str) -> Option<Hierarchy> {
     }
     let mount = PathBuf::from(mount);
     match kind {
-        "cgroup2" => Some(Hierarchy { mount, controllers: Vec::new(), v2: true, in_charge: false }),
+        "cgroup2" => Some(Hierarchy {
+            mount,
+            controllers: Vec::new(),
+            v2: true,
+            in_charge: false,
+            rules_devices: false,
+        }),
         "cgroup" => {
             let controllers = options.split(',').filter(|name| CONTROLLERS.contains(name));
             Some(Hierarchy {
@@ -186,6 +206,7 @@ fn hierarchy(line: &str) -> Option<Hierarchy> {
                 controllers: controllers.map(str::to_owned).collect(),
                 v2: false,
                 in_charge: false,
+                rules_devices: options.split(',').any(|name| name == "devices"),
             })
         }
         _ => None,
@@ -373,4 +394,24 @@ fn attach_program(path: &Path, program: &[u64]) -> Result<(), RuntimeError> {
     let directory = open_dir(path)?;
     crate::sys::attach_device_program(directory.as_fd(), program)
         .map_err(RuntimeError::io("restrict devices of", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn some_hierarchy_keeps_containers_from_devices() {
+        let ruling = |names: &[&str]| {
+            let line = |name: &&str| {
+                let kind = if *name == "second" { "cgroup2" } else { "cgroup" };
+                format!("1 0 0:1 / /sys/fs/cgroup/{name} rw - {kind} cgroup rw,{name}\n")
+            };
+            let found = Cgroups::among(&names.iter().map(line).collect::<String>(), "").ok()?;
+            Some(found.hierarchies.iter().map(|one| one.rules_devices).collect::<Vec<_>>())
+        };
+        assert_eq!(ruling(&["memory", "devices", "second"]), Some(vec![false, true, false]));
+        assert_eq!(ruling(&["memory", "second"]), Some(vec![false, true]));
+        assert_eq!(ruling(&["memory"]), None);
+    }
 }

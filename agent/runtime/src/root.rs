@@ -5,10 +5,12 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::sys::stat::{Mode, SFlag, fstat, makedev, mkdirat};
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{FileStat, Mode, SFlag, fstat, makedev, mkdirat};
 use rustix::fs::{OFlags, ResolveFlags};
 use shoal_files::Folder;
 
@@ -59,19 +61,31 @@ impl Root {
         self.folder.resolve(path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS)
     }
 
-    /// Does what makes something in a folder. Where that is not the container's but the host's, by no more rights than
-    /// the container's root has there: the image says what is made, and by its links also where.
+    /// Does what makes something in a folder. Where that or one on the way to it is not the container's but the host's, by
+    /// no more rights than the container's root has there: the image says what is made, and by its links also where.
     pub(crate) fn make<T>(&self, folder: &OwnedFd, make: impl FnOnce() -> T) -> io::Result<T> {
         let Some(users) = self.users else { return Ok(make()) };
-        let found = fstat(folder)?;
-        if users.has((found.st_uid, found.st_gid)) {
-            return Ok(make());
+        let is_own = |found: &FileStat| users.has((found.st_uid, found.st_gid));
+        let open = |folder: &OwnedFd, name: &str| {
+            openat(folder, name, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
+        };
+        let place = |found: &FileStat| (found.st_dev, found.st_ino);
+        let (mut here, mut top) = (folder.try_clone()?, place(&fstat(self)?));
+        loop {
+            let found = fstat(&here)?;
+            if !is_own(&found) {
+                without_rights(|| open(&here, "."))?.map_err(|error| self.refusal(error))?;
+            }
+            if place(&found) == top {
+                break;
+            }
+            here = open(&here, "..")?;
+            // It has been moved out of the root meanwhile, and this is the end of all.
+            if place(&fstat(&here)?) == place(&found) {
+                top = place(&found);
+            }
         }
-        let permitted = sys::permitted_capabilities()?;
-        sys::set_capabilities(permitted & !OVER_FILES, permitted, 0)?;
-        let made = make();
-        sys::set_capabilities(permitted, permitted, 0)?;
-        Ok(made)
+        if is_own(&fstat(folder)?) { Ok(make()) } else { without_rights(make) }
     }
 
     /// Why that could not be made.
@@ -111,17 +125,21 @@ impl Root {
 
     /// A plain file's text. A link leads to none in what is mounted in the root: it may be the image's, and the file
     /// one that only the host's root may read. Nor does one count that a link has had mounted there: `mounts` are the
-    /// places that were asked for.
+    /// places that were asked for. The image may have asked for one, and have a link put another mount on top: so what is
+    /// mounted counts only where everybody may read it.
     pub(crate) fn read(&self, path: &str, mounts: &[&Path]) -> io::Result<String> {
         let path = Path::new(path);
         let own = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
         let (folder, name) = shoal_files::split(path);
         let open = |flags| match (mounts.contains(&path), mounts.contains(&folder)) {
             (true, _) => self.open_plain(path, flags),
-            (false, true) => self
-                .folder
-                .plain(folder.strip_prefix("/").unwrap_or(folder))?
-                .resolve(Path::new(name), flags, own),
+            (false, true) => {
+                let folder = self.folder.plain(folder.strip_prefix("/").unwrap_or(folder))?;
+                match folder.stat()?.st_mode & libc::S_IXOTH {
+                    0 => Err(io::ErrorKind::PermissionDenied.into()),
+                    _ => folder.resolve(Path::new(name), flags, own),
+                }
+            }
             (false, false) => self.folder.resolve(path, flags, own),
         };
         // To open a device may do something, and the image says what is there.
@@ -133,6 +151,10 @@ impl Root {
         let found = file.metadata()?;
         if !found.is_file() || found.len() > MOST_READ {
             return Err(io::ErrorKind::InvalidData.into());
+        }
+        let is_mounted = mounts.contains(&path) || mounts.contains(&folder);
+        if is_mounted && found.mode() & libc::S_IROTH == 0 {
+            return Err(io::ErrorKind::PermissionDenied.into());
         }
         let mut text = String::new();
         file.take(MOST_READ).read_to_string(&mut text)?;
@@ -161,6 +183,15 @@ impl Root {
             false => Err(io::Error::other("the container's /proc is not the kernel's")),
         }
     }
+}
+
+/// Does it without rights over others' files.
+fn without_rights<T>(work: impl FnOnce() -> T) -> io::Result<T> {
+    let permitted = sys::permitted_capabilities()?;
+    sys::set_capabilities(permitted & !OVER_FILES, permitted, 0)?;
+    let done = work();
+    sys::set_capabilities(permitted, permitted, 0)?;
+    Ok(done)
 }
 
 impl AsFd for Root {

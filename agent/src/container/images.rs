@@ -6,12 +6,15 @@ use std::str::FromStr;
 
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
-use shoal_image::{Image, Logins, Platform, Reference};
+use shoal_image::{Image, ImageError, Logins, Platform, Reference};
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::spec;
 
 use super::mounts::wanted;
 use crate::node::{Node, Volumes};
+
+/// Digits of an id as lists show it.
+const SHORT_ID: usize = 12;
 
 /// The images that a container mounts.
 pub(crate) fn mounted(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
@@ -19,10 +22,19 @@ pub(crate) fn mounted(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
     images.map(|mount| mount.source.as_str())
 }
 
+/// The image on this node that a spec means. A short name like `db` is not the start of an id there: an image's maker
+/// can choose that.
+pub(crate) async fn here(node: &Node, name: &str) -> Result<Option<Image>, ImageError> {
+    match name.len() < SHORT_ID && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        true => node.images.resolve(&format!("{name}:latest")).await,
+        false => node.images.resolve(name).await,
+    }
+}
+
 /// An image that is here, or that its registry has.
 pub(crate) async fn provide(node: &Node, name: &str, logins: &Logins) -> Result<Image, String> {
     let failed = |error: &dyn std::fmt::Display| format!("the mounted image {name}: {error}");
-    match node.images.resolve(name).await.map_err(|error| failed(&error))? {
+    match here(node, name).await.map_err(|error| failed(&error))? {
         Some(image) => Ok(image),
         None => {
             let reference = Reference::from_str(name).map_err(|error| failed(&error))?;

@@ -1,12 +1,12 @@
 //! Mounts of a configuration, as the runtime takes them.
 
 use std::collections::BTreeMap;
+use std::os::fd::AsRawFd;
 use std::path::{Component, Path, PathBuf};
 
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
-use rustix::fs::{FileType, OFlags, ResolveFlags};
-use rustix::io::Errno;
+use rustix::fs::FileType;
 use shoal_files::excerpt::excerpt;
 use shoal_files::{Folder, kind, split};
 use shoal_image::{Snapshot, remove_tree};
@@ -17,6 +17,7 @@ use shoal_proto::volume::Kind;
 use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
 
 use super::images;
+use super::sources::{Source, Sources};
 use crate::node::{Node, Volumes};
 
 /// Without `.` and `..`, as the words say and whatever the links in the image.
@@ -102,18 +103,27 @@ pub(crate) async fn provide_volumes(
     rootfs: Rootfs,
     is_new: bool,
 ) -> Result<(), String> {
-    let mut volumes = wanted(spec, image)?;
-    volumes.retain(|mount| mount.r#type() == MountType::Volume);
-    if volumes.is_empty() {
+    let all = wanted(spec, image)?;
+    if all.iter().all(|mount| mount.r#type() != MountType::Volume) {
         return Ok(());
     }
     let has_own_users = has_own_users(node, spec);
     let (node, id, holder) = (node.clone(), id.to_owned(), holder.to_owned());
     let provide = move || {
-        let provided = volumes.into_iter().map(|mount| {
-            let name = volume(&id, &mount).unwrap_or_default();
-            let files = node.volumes.provide(&name, &mount, &holder);
-            let files = files.map_err(|error| error.to_string())?;
+        let volumes = all.iter().filter_map(|mount| Some((mount, volume(&id, mount)?)));
+        let volumes = volumes.map(|(mount, name)| {
+            let files = node.volumes.provide(&name, mount, &holder);
+            Ok((mount, files.map_err(|error| error.to_string())?, name))
+        });
+        let volumes = volumes.collect::<Result<Vec<_>, String>>()?;
+        let sources = Sources::of(&node, &id, &all, has_own_users);
+        let mut held = Vec::new();
+        let provided = volumes.into_iter().map(|(mount, mut files, name)| {
+            if let Some(source @ Source::Within(..)) = sources.find(mount)? {
+                let opened = source.open().map_err(|error| format!("volume {name}: {error}"))?;
+                files = format!("/proc/self/fd/{}", opened.as_raw_fd()).into();
+                held.push(opened);
+            }
             let source = node.volumes.source(&name).map_err(|error| error.to_string())?;
             let noted = node.volumes.note_user(&name, &id);
             noted.map_err(|error| format!("volume {name}: {error}"))?;
@@ -128,7 +138,7 @@ pub(crate) async fn provide_volumes(
                 true => Filling::New,
                 false => Filling::Begun,
             };
-            let (notes, target) = (node.volumes.folder(&name), mount.target.into());
+            let (notes, target) = (node.volumes.folder(&name), PathBuf::from(&mount.target));
             let is_private = source.is_private();
             Ok::<_, String>(Some(VolumeFiles { files, notes, target, filling, is_private }))
         });
@@ -212,8 +222,7 @@ pub(crate) fn stopped_files(
             }
         }
     }
-    let mounts =
-        mounts.iter().map(|mount| build(node, id, mount, &all)).collect::<Result<_, _>>()?;
+    let mounts = build(node, (id, spec), &mounts, &all)?;
     Ok(StoppedFiles { rootfs, mounts, read_only: spec.read_only })
 }
 
@@ -231,91 +240,55 @@ pub(super) fn with_files(mut mounts: Vec<OciMount>, files: &[OciMount]) -> Vec<O
     mounts
 }
 
-/// A bind mount's source as a folder and a path in it, where the container can write to that folder by another mount:
-/// it could have put a link to anything of the host's there (CVE-2017-1002101). Who can write to the host's own folders
-/// has it anyway, and those are full of links.
-fn within_writable(source: &Path, all: &[Mount]) -> Option<(PathBuf, PathBuf)> {
-    const HOSTS_OWN: [&str; 8] = ["/", "/dev", "/etc", "/proc", "/run", "/sys", "/usr", "/var"];
-    let source = clean(source);
-    let writable = all.iter().filter(|one| one.r#type() == MountType::Bind && !one.read_only);
-    let around = writable.map(|one| clean(Path::new(&one.source)));
-    let outer = around.filter(|outer| *outer != source && source.starts_with(outer)).min()?;
-    let rest = source.strip_prefix(&outer).ok()?.to_owned();
-    HOSTS_OWN.iter().all(|own| outer != Path::new(own)).then_some((outer, rest))
-}
-
-/// Whether a container is kept from a part of a folder that it can write to: by what is mounted over that part, or
-/// left out. A link that stays within the folder could lead a further mount there.
-fn has_guarded_part(folder: &Path, all: &[Mount]) -> bool {
-    let is_of_it = |one: &&Mount| {
-        one.r#type() == MountType::Bind && clean(Path::new(&one.source)).starts_with(folder)
-    };
-    all.iter().filter(is_of_it).any(|outer| {
-        let is_below = |one: &Mount| {
-            one.target != outer.target && Path::new(&one.target).starts_with(&outer.target)
-        };
-        !outer.recursive.is_empty() || all.iter().any(is_below)
-    })
-}
-
-/// Whether a link on the way to a path leads out of a folder.
-fn leads_out(folder: &Path, path: &Path) -> bool {
-    let open = |way: &Path| Folder::at(folder)?.resolve(way, OFlags::PATH, ResolveFlags::BENEATH);
-    let is_out = |error: std::io::Error| Errno::from_io_error(&error) == Some(Errno::XDEV);
-    path.ancestors().any(|way| open(way).is_err_and(is_out))
-}
-
-/// One of [`wanted`], which are `all`, as the runtime takes it; makes the folder of the host's that it needs.
+/// Those of a container's mounts that are `asked` for, as the runtime takes them; `all` are [`wanted`]. Makes the folders of
+/// the host's that they need.
 pub(super) fn build(
+    node: &Node,
+    (container, spec): (&str, &ContainerSpec),
+    asked: &[Mount],
+    all: &[Mount],
+) -> Result<Vec<OciMount>, String> {
+    let sources = Sources::of(node, container, all, has_own_users(node, spec));
+    asked.iter().map(|mount| build_one(node, container, mount, &sources)).collect()
+}
+
+fn build_one(
     node: &Node,
     container: &str,
     mount: &Mount,
-    all: &[Mount],
+    sources: &Sources<'_>,
 ) -> Result<OciMount, String> {
     let target = Path::new(&mount.target);
     let access = if mount.read_only { "ro" } else { "rw" };
-    let built = match mount.r#type() {
-        MountType::Volume => {
+    let bind = |source: Source, subpath: &str, options: &[&str]| {
+        let (source, further) = source.mounted(subpath, sources.is_part_of_writable(mount));
+        let options = options.iter().copied().chain(further.iter().map(String::as_str));
+        spec::mount("bind", &source, target, &options.collect::<Vec<_>>())
+    };
+    let built = match (mount.r#type(), sources.find(mount)?) {
+        (MountType::Volume, of_host) => {
             let name = volume(container, mount).unwrap_or_default();
-            let source = node.volumes.source(&name).map_err(|error| error.to_string())?;
-            let part = spec::part(&mount.subpath);
+            let made_of = node.volumes.source(&name).map_err(|error| error.to_string())?;
             let mut options = vec!["rbind", "rprivate", access];
-            let files = match source.kind {
+            match of_host {
                 // There the container's root would be the host's.
-                Kind::Bind => {
-                    options.extend(source.restrictions());
-                    PathBuf::from(source.device)
-                }
-                _ => {
-                    options.push("idmap");
-                    node.volumes.path(&name)
-                }
-            };
-            options.extend(part.as_deref());
-            spec::mount("bind", &files, target, &options)
-        }
-        MountType::Bind => {
-            let source = Path::new(&mount.source);
-            let within = within_writable(source, all);
-            if let Some((outer, _)) = within.as_ref().filter(|(outer, rest)| leads_out(outer, rest))
-            {
-                return Err(format!(
-                    "bind mount: by a link {} leads out of {}, which the container can write to; if the link is \
-                     yours, name what it leads to",
-                    mount.source,
-                    outer.display()
-                ));
+                Some(_) => options.extend(made_of.restrictions()),
+                None => options.push("idmap"),
             }
+            let source = of_host.unwrap_or_else(|| Source::Apart(node.volumes.path(&name)));
+            bind(source, &mount.subpath, &options)
+        }
+        (MountType::Bind, of_host) => {
+            let missing = || format!("bind mount: {} does not exist on this node", mount.source);
+            let source = of_host.ok_or_else(missing)?;
             if !source.exists() {
-                let missing = format!("bind mount: {} does not exist on this node", mount.source);
                 if !mount.create_host_path {
-                    return Err(missing);
+                    return Err(missing());
                 }
                 if names_file(&mount.source) || names_file(&mount.target) {
-                    return Err(format!("{missing}, and no folder is made in a file's place"));
+                    return Err(format!("{}, and no folder is made in a file's place", missing()));
                 }
-                std::fs::create_dir_all(source)
-                    .map_err(|error| format!("{}: {error}", mount.source))?;
+                source.make().map_err(|error| format!("{}: {error}", mount.source))?;
             }
             let propagation = match mount.propagation.as_str() {
                 "" => "rprivate",
@@ -330,15 +303,9 @@ pub(super) fn build(
                 "writable" => ["rbind", access, spec::TOP_ALONE].to_vec(),
                 other => return Err(format!("bind recursive: {other:?} is unknown")),
             };
-            // The runtime opens it beneath the other, whatever has become of it since.
-            let part = within.as_ref().and_then(|(_, rest)| spec::part(&rest.to_string_lossy()));
-            let is_guarded = within.as_ref().is_some_and(|(outer, _)| has_guarded_part(outer, all));
-            let options = depth.into_iter().chain([propagation]).chain(part.as_deref());
-            let options = options.chain(is_guarded.then_some(spec::NO_LINKS));
-            let source = within.as_ref().map_or(source, |(outer, _)| outer);
-            spec::mount("bind", source, target, &options.collect::<Vec<_>>())
+            bind(source, "", &[&depth[..], &[propagation]].concat())
         }
-        MountType::Tmpfs => {
+        (MountType::Tmpfs, _) => {
             for option in &mount.tmpfs_options {
                 tmpfs::set(&mut Mount::default(), option)?;
             }
@@ -360,7 +327,7 @@ pub(super) fn build(
             let options: Vec<&str> = options.iter().map(String::as_str).collect();
             spec::mount("tmpfs", Path::new("tmpfs"), target, &options)
         }
-        MountType::Image => return images::mount(node, container, mount),
+        (MountType::Image, _) => return images::mount(node, container, mount),
     };
     built.map_err(|error| error.to_string())
 }

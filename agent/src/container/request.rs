@@ -175,8 +175,8 @@ pub(crate) fn build(
     let mut mounts = network_files(node, wanted)?;
     mounts.extend(shared_memory(&place.namespaces.ipc)?);
     let asked = mounts::wanted(spec, image)?;
-    let built = asked.iter().map(|mount| mounts::build(node, id, mount, &asked));
-    mounts.extend(mounts::with_files(built.collect::<Result<_, _>>()?, &place.files));
+    let built = mounts::build(node, (id, spec), &asked, &asked)?;
+    mounts.extend(mounts::with_files(built, &place.files));
     for bind in &edits.mounts {
         let options: Vec<&str> = bind.options.iter().map(String::as_str).collect();
         let mount = spec::mount("bind", &bind.host_path, &bind.container_path, &options);

@@ -88,7 +88,7 @@ async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
     let (pull, after) = (spec.pull(), spec.pull_after.as_ref().map(std_duration));
     let platform = platform(&spec, &host::platform());
     let name = spec.container.unwrap_or_default().image;
-    let here = node.images.resolve(&name).await.map_err(rejected)?;
+    let here = container::images::here(node, &name).await.map_err(rejected)?;
     let is_it =
         |image: &Image| platform.as_ref().is_none_or(|one| one.rank(&image.platform).is_some());
     let here = here.filter(is_it);

@@ -9,6 +9,7 @@ mod here;
 mod push;
 mod variables;
 mod volumes;
+mod written;
 
 use std::process::ExitCode;
 

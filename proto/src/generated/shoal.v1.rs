@@ -14232,6 +14232,11 @@ pub struct ContainerMountInfo {
     /// Volume name, where it has one.
     #[prost(string, tag = "5")]
     pub name: ::prost::alloc::string::String,
+    /// As in Mount.
+    #[prost(string, tag = "6")]
+    pub subpath: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub recursive: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerMountInfo {
     const NAME: &'static str = "ContainerMountInfo";

@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nix::sys::stat::{Mode, umask};
 use serde_json::json;
 use shoal_tests::for_containers;
 
@@ -62,4 +63,17 @@ fn an_ordinary_login_reaches_nothing_of_containers() {
     let reached = String::from_utf8(reached.stdout).unwrap();
     lab.tried("files and sockets of the agent's", (!reached.is_empty()).then_some(reached));
     lab.judge();
+}
+
+/// Else its socket would be open to all for a moment, and a connection of then for ever.
+#[test]
+fn the_agent_has_a_umask_of_its_own() {
+    let Some(mut lab) = Lab::open() else { return };
+    lab.agent.end("-TERM");
+    let usual = umask(Mode::empty());
+    lab.agent.restart();
+    umask(usual);
+    let status = fs::read_to_string(format!("/proc/{}/status", lab.agent.pid())).unwrap();
+    assert!(status.contains("Umask:\t0022"), "{status}");
+    assert_eq!(lab.run(&[], &["sh", "-c", "umask"]).stdout, "0022\n");
 }

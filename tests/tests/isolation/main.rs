@@ -14,4 +14,5 @@ mod logins;
 mod magic;
 mod procfs;
 mod rights;
+mod sources;
 mod volumes;

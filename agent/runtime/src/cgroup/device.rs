@@ -15,14 +15,11 @@ pub(super) fn restrict(
     limits: Option<&LinuxResources>,
 ) -> Result<(), RuntimeError> {
     let Some(rules) = limits.and_then(|limits| limits.devices().as_ref()) else { return Ok(()) };
-    if hierarchy.v2 {
-        return match hierarchy.in_charge {
-            true => attach_program(path, &program(rules)),
-            false => Ok(()),
-        };
-    }
-    if !hierarchy.controllers.iter().any(|name| name == "devices") {
+    if !hierarchy.rules_devices {
         return Ok(());
+    }
+    if hierarchy.v2 {
+        return attach_program(path, &program(rules));
     }
     // One write a rule, in their order; a file is opened once for those that follow each other.
     for rules in rules.chunk_by(|a, b| a.allow() == b.allow()) {

@@ -386,6 +386,8 @@ fn mounts(
             target: mount.target,
             read_only: mount.read_only,
             name: name.unwrap_or_default(),
+            subpath: mount.subpath,
+            recursive: mount.recursive,
         }
     });
     shown.collect()

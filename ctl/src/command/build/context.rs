@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Chain, Cursor, ErrorKind, Read};
 use std::os::fd::{AsFd, AsRawFd};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, anyhow, bail};
 use rustix::fs::ResolveFlags;
-use rustix::io::Errno;
-use shoal_files::Folder;
+use shoal_files::shared::{Shared, leads_out};
+use shoal_files::{Folder, split};
 use shoal_proto::v1::build_context::Source as Wire;
 use shoal_proto::v1::{BuildContext, HeldFile};
 
@@ -174,27 +174,34 @@ impl Script {
         };
         let path = folder.join(file);
         let name = path.strip_prefix(folder).unwrap_or(&path).display().to_string();
-        let is_inside =
-            |part: Component<'_>| matches!(part, Component::Normal(_) | Component::CurDir);
-        if !file.components().all(is_inside) {
-            return Self::read(&path, name);
-        }
-        let held = Held::open(folder)?;
-        Self::open(&path, name, |path| {
-            let path = path.strip_prefix(folder).unwrap_or(path);
-            let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-            match held.folder.regular_of_host(path, how) {
-                Err(error) if Errno::from_io_error(&error) == Some(Errno::XDEV) => {
-                    Err(io::Error::other("a link leads out of the context; name the file itself"))
-                }
-                opened => opened?.ok_or_else(|| io::Error::other("it is no regular file")),
-            }
-        })
+        Self::named(folder, &path, name)
     }
 
-    /// That file, which messages call by the name.
-    pub(in crate::command) fn read(path: &Path, name: String) -> anyhow::Result<Self> {
-        Self::open(path, name, |path| fs::File::open(path))
+    /// The same of a path from here, which messages call by the name. It may lead into the folder.
+    pub(in crate::command) fn named(
+        folder: &Path,
+        path: &Path,
+        name: String,
+    ) -> anyhow::Result<Self> {
+        let context = Shared::of(&[folder]);
+        // Nobody has named what is beside it, wherever that is.
+        let beside = Shared::of(&[Path::new(".").join(split(path).0)]);
+        Self::open(path, name, |wanted| {
+            let entrance = match context.entrance(wanted) {
+                Ok(None) if wanted != path => beside.entrance(wanted),
+                found => found,
+            };
+            let opened = entrance.and_then(|entrance| match entrance {
+                None => fs::File::open(wanted),
+                Some(within) => {
+                    within.regular()?.ok_or_else(|| io::Error::other("it is no regular file"))
+                }
+            });
+            opened.map_err(|error| match leads_out(&error) {
+                true => io::Error::other("a link leads out of the context; name the file itself"),
+                false => error,
+            })
+        })
     }
 
     fn open(
@@ -332,6 +339,8 @@ mod tests {
         link(&secret, "Dockerfile");
         let refused = format!("{:#}", of(None).unwrap_err());
         assert!(refused.contains("a link leads out of the context"), "{refused}");
+        let named = Script::named(folder.path(), &folder.path().join("Dockerfile"), String::new());
+        assert!(named.is_err(), "nor where it is named from elsewhere");
         // Nor by a folder on the way, nor what is left out.
         link(host.path(), "out");
         fs::write(folder.path().join("own"), "own").unwrap();

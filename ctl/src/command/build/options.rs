@@ -251,7 +251,7 @@ impl Options {
                     Some("-") => typed()?,
                     // From here, as Docker has it, or from the folder, as podman has it too.
                     Some(file) if Path::new(file).exists() => {
-                        Script::read(Path::new(file), file.to_owned())?
+                        Script::named(folder, Path::new(file), file.to_owned())?
                     }
                     file => Script::of(folder, file.map(Path::new))?,
                 };

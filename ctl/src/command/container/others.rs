@@ -74,6 +74,11 @@ fn mount(theirs: ContainerMountInfo, read_only: bool) -> Option<Mount> {
         source,
         target: theirs.target,
         read_only: theirs.read_only || read_only,
+        subpath: theirs.subpath,
+        // Who asks to read only does so below it as well.
+        recursive: Some(theirs.recursive)
+            .filter(|how| !read_only || how != "writable")
+            .unwrap_or_default(),
         // It is as the other has it, also when that is empty.
         no_copy: true,
         ..Mount::default()
@@ -92,11 +97,14 @@ mod tests {
             source: "/srv".to_owned(),
             target: "/data".to_owned(),
             read_only: false,
+            subpath: "part".to_owned(),
+            recursive: "disabled".to_owned(),
         };
         let volume = mount(theirs("volume"), false).unwrap();
         assert_eq!((volume.source.as_str(), volume.no_copy), ("data", true));
         let bind = mount(theirs("bind"), true).unwrap();
         assert_eq!((bind.source.as_str(), bind.read_only), ("/srv", true));
+        assert_eq!((&*volume.subpath, &*bind.recursive), ("part", "disabled"), "and no more");
         assert!(mount(theirs("tmpfs"), false).is_none());
     }
 }

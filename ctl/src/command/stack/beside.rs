@@ -140,7 +140,7 @@ pub(super) async fn settle(client: &mut Client, stack: &mut Stack) -> anyhow::Re
 }
 
 /// The folders that services may write to, each with the service's name.
-fn written(stack: &Stack) -> Vec<(PathBuf, String)> {
+pub(super) fn written(stack: &Stack) -> Vec<(PathBuf, String)> {
     let folders = stack.paths.iter().filter(|path| {
         let is_file = fs::metadata(&path.path).is_ok_and(|found| !found.is_dir());
         !is_file && mount_of(&stack.spec, path).is_some_and(|mount| !mount.read_only)

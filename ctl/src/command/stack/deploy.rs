@@ -1,7 +1,6 @@
 //! `ctl stack deploy`.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{IsTerminal, Read};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -20,6 +19,7 @@ use super::beside;
 use super::build::{When, before_deploy};
 use super::files::Files;
 use super::variables::is_on;
+use super::written::Written;
 use crate::client::Client;
 use crate::command::confirm::confirm;
 use crate::follow::{Patience, awaited, follow};
@@ -101,8 +101,8 @@ impl Deploy {
         {
             bail!("{name} can't be a stack's name; did you mean -f {name}?");
         }
-        let mut stack = self.files.stack(self.name.as_deref())?;
-        read_files(&mut stack)?;
+        let (mut stack, written) = self.files.stack_and_folders(self.name.as_deref())?;
+        read_files(&mut stack, &written)?;
         Ok(stack)
     }
 
@@ -143,8 +143,8 @@ enum Others {
 
 /// Sets the data of the secrets and configs that are in files, and looks for what is to be mounted. All
 /// files that can't be used are told of at once.
-fn read_files(stack: &mut Stack) -> anyhow::Result<()> {
-    let mut wrong = read_payloads(&stack.files, &mut stack.spec);
+fn read_files(stack: &mut Stack, written: &Written) -> anyhow::Result<()> {
+    let mut wrong = read_payloads(&stack.files, &mut stack.spec, written);
     wrong.extend(beside::missing(stack));
     if !wrong.is_empty() {
         bail!("the compose file can't be used\n{}", wrong.join("\n"));
@@ -153,10 +153,10 @@ fn read_files(stack: &mut Stack) -> anyhow::Result<()> {
 }
 
 /// Returns what is wrong with them.
-fn read_payloads(files: &[PayloadFile], spec: &mut StackSpec) -> Vec<String> {
+fn read_payloads(files: &[PayloadFile], spec: &mut StackSpec, written: &Written) -> Vec<String> {
     let mut wrong = Vec::new();
     for file in files {
-        match (content(&file.path, file.limit), spec.payloads.get_mut(file.payload)) {
+        match (content(&file.path, file.limit, written), spec.payloads.get_mut(file.payload)) {
             (Ok(data), Some(payload)) => payload.data = data,
             (Ok(_), None) => {}
             (Err(rule), _) => wrong.push(file.diagnostic(rule).to_string()),
@@ -166,9 +166,9 @@ fn read_payloads(files: &[PayloadFile], spec: &mut StackSpec) -> Vec<String> {
 }
 
 /// All of a file, or why it is none that can be used.
-fn content(path: &str, limit: usize) -> Result<Vec<u8>, String> {
+fn content(path: &str, limit: usize, written: &Written) -> Result<Vec<u8>, String> {
     let failed = |error: std::io::Error| format!("can't read {path}: {error}");
-    let file = File::open(path).map_err(failed)?;
+    let file = written.open(path).map_err(failed)?;
     if file.metadata().map_err(failed)?.is_dir() {
         return Err(format!("{path} is a folder; want a file"));
     }
@@ -325,7 +325,7 @@ mod tests {
         let source = SourceFile::new("app.yml", text);
         let none = |_: &str| Err(std::io::ErrorKind::NotFound.into());
         let mut stack = shoal_compose::load_stack(vec![source], &options, &none).unwrap();
-        read_files(&mut stack).map_err(|error| error.to_string())?;
+        read_files(&mut stack, &super::Written::default()).map_err(|error| error.to_string())?;
         Ok(stack.spec)
     }
 

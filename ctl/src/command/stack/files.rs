@@ -1,17 +1,19 @@
 //! Which compose files there are, and what they are read with: `.env`, profiles, the folder. As
 //! Compose finds them, by the same options and variables.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
 
 use super::here::Here;
 use super::variables::{self, Variables};
+use super::written::Written;
 use crate::output;
 
 /// Looked for, in this order, in this folder and those above it (compose specification, "Compose
@@ -109,16 +111,31 @@ impl Opened {
 impl Files {
     /// What the cluster is asked for by them. Warnings go to standard error.
     pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Stack> {
+        Ok(self.stack_and_folders(name)?.0)
+    }
+
+    /// The same, with the folders that its services write to.
+    pub(super) fn stack_and_folders(&self, name: Option<&str>) -> anyhow::Result<(Stack, Written)> {
         let opened = self.open()?;
         let options = opened.options(name);
-        match shoal_compose::load_stack(opened.sources.clone(), &options, &text) {
-            Ok(mut stack) => {
-                opened.warn(&stack.warnings);
-                stack.spec.source = opened.source()?;
-                Ok(stack)
-            }
-            Err(errors) => bail!("the compose file can't be used\n{errors}"),
+        let read = RefCell::new(Vec::new());
+        let load = |written: &Written| {
+            let text = |path: &str| {
+                read.borrow_mut().push(path.to_owned());
+                text_of(written.open(path)?)
+            };
+            let loaded = shoal_compose::load_stack(opened.sources.clone(), &options, &text);
+            loaded.map_err(|errors| anyhow!("the compose file can't be used\n{errors}"))
+        };
+        let mut stack = load(&Written::default())?;
+        // Which they are is known only now.
+        let written = Written::of(&stack, &opened.sources);
+        if read.take().iter().any(|path| written.has(path)) {
+            stack = load(&written)?;
         }
+        opened.warn(&stack.warnings);
+        stack.spec.source = opened.source()?;
+        Ok((stack, written))
     }
 
     pub(crate) fn open(&self) -> anyhow::Result<Opened> {
@@ -217,7 +234,10 @@ fn source(path: &Path) -> anyhow::Result<SourceFile> {
 
 /// All of a file that is a text.
 pub(super) fn text(path: &str) -> io::Result<String> {
-    let file = File::open(path)?;
+    text_of(File::open(path)?)
+}
+
+fn text_of(file: File) -> io::Result<String> {
     if file.metadata()?.is_dir() {
         return Err(ErrorKind::IsADirectory.into());
     }

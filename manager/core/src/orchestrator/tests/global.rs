@@ -88,7 +88,8 @@ fn a_node_that_is_back_from_a_drain_runs_the_newest_spec_with_the_files_that_it_
     first.status.container_id = first.id.to_string();
     cluster.apply(vec![Change::Report { task: first.id, status: first.status.clone() }]);
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Drain));
-    cluster.agents();
+    first.status.set_state(TaskState::Shutdown);
+    cluster.apply(vec![Change::Report { task: first.id, status: first.status.clone() }]);
     reconcile(&mut cluster);
     assert_eq!(picture(&cluster), "1:running 2:shutdown/shutdown 3:running");
     // The others have been updated meanwhile.

@@ -1,0 +1,154 @@
+//! What a container mounts of the host's. Where it can write to a folder by one mount, it could put a link to anything of
+//! the host's on the way to another's source: such a source is opened beneath that folder, and so is it made and filled.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{OFlags, ResolveFlags};
+use shoal_files::shared::{Entrance, Shared, leads_out};
+use shoal_proto::v1::{Mount, MountType};
+use shoal_runtime::spec;
+
+use super::mounts::{clean, volume};
+use crate::node::Node;
+
+/// Who can write to one of these has the host anyway, and they are full of links.
+const HOSTS_OWN: [&str; 8] = ["/", "/dev", "/etc", "/proc", "/run", "/sys", "/usr", "/var"];
+
+/// The sources of one container's mounts.
+pub(super) struct Sources<'a> {
+    all: &'a [Mount],
+    /// Of those that are made of something of the host's.
+    paths: Vec<(&'a Mount, PathBuf)>,
+    writable: Shared,
+    has_own_users: bool,
+}
+
+/// One of them.
+pub(super) enum Source {
+    /// The container has no say in where it leads.
+    Apart(PathBuf),
+    /// With the links that are refused although they stay in the folder.
+    Within(Entrance, ResolveFlags),
+}
+
+impl<'a> Sources<'a> {
+    /// `all` are the container's mounts, whose volumes are there.
+    pub(super) fn of(node: &Node, container: &str, all: &'a [Mount], has_own_users: bool) -> Self {
+        let path = |mount: &Mount| match mount.r#type() {
+            MountType::Bind => Some(PathBuf::from(&mount.source)),
+            _ => node.volumes.bound(&volume(container, mount)?),
+        };
+        // As in Docker: `project/deploy/..` is the project, whatever becomes of `deploy`.
+        let plain = |path: PathBuf| if path.is_absolute() { clean(&path) } else { path };
+        let paths: Vec<_> = all.iter().filter_map(|one| Some((one, plain(path(one)?)))).collect();
+        let writable =
+            paths.iter().filter(|(one, _)| !one.read_only || one.recursive == "writable");
+        let writable = Shared::of(&writable.map(|(_, path)| path).collect::<Vec<_>>());
+        Self { all, paths, writable, has_own_users }
+    }
+
+    /// That of a mount; none where it is nothing of the host's.
+    ///
+    /// # Errors
+    /// It leads out of a folder that the container can write to.
+    pub(super) fn find(&self, mount: &Mount) -> Result<Option<Source>, String> {
+        let Some((_, path)) = self.paths.iter().find(|(one, _)| one.target == mount.target) else {
+            return Ok(None);
+        };
+        let refuse = |folder: &str| {
+            let path = path.display();
+            format!(
+                "bind mount: by a link {path} leads out of {folder}, which the container can write to; if the link is \
+                 yours, name what it leads to"
+            )
+        };
+        let entrance = self.writable.entrance(path).map_err(|_| refuse("a folder"))?;
+        let is_watched =
+            |found: &Entrance| HOSTS_OWN.iter().all(|own| found.folder != Path::new(own));
+        let Some(entrance) = entrance.filter(is_watched) else {
+            return Ok(Some(Source::Apart(path.clone())));
+        };
+        // The runtime sees to it. This is for the words.
+        if entrance.open(OFlags::PATH, ResolveFlags::empty()).is_err_and(|error| leads_out(&error))
+        {
+            return Err(refuse(&entrance.folder.to_string_lossy()));
+        }
+        let refused = match self.has_own_users || self.has_guarded_part(&entrance.folder) {
+            true => ResolveFlags::NO_SYMLINKS,
+            false => ResolveFlags::empty(),
+        };
+        Ok(Some(Source::Within(entrance, refused)))
+    }
+
+    /// Whether it is of a part of a volume that the container can write to by another mount too, which may be of the part
+    /// around it: a link there would lead to all the rest.
+    pub(super) fn is_part_of_writable(&self, mount: &Mount) -> bool {
+        let is_same = |one: &&Mount| (one.r#type, &one.source) == (mount.r#type, &mount.source);
+        let mut same = self.all.iter().filter(is_same);
+        !mount.subpath.is_empty() && same.any(|one| one.target != mount.target && !one.read_only)
+    }
+
+    /// Whether the container is kept from a part of a folder that it can write to: by what is mounted over that part, or
+    /// left out. A link that stays within the folder could lead a further mount there. One with users of its own is kept
+    /// from all that its root may not read.
+    fn has_guarded_part(&self, folder: &Path) -> bool {
+        let shared = Shared::of(&[folder]);
+        // A name in it, so that the folder itself counts.
+        let is_of_it = |path: &Path| matches!(shared.entrance(&path.join("_")), Ok(Some(_)));
+        self.paths.iter().filter(|(_, path)| is_of_it(path)).any(|(outer, _)| {
+            let is_below = |one: &Mount| {
+                one.target != outer.target && Path::new(&one.target).starts_with(&outer.target)
+            };
+            !outer.recursive.is_empty()
+                || !outer.subpath.is_empty()
+                || self.all.iter().any(is_below)
+        })
+    }
+}
+
+impl Source {
+    pub(super) fn exists(&self) -> bool {
+        match self {
+            Self::Apart(path) => path.exists(),
+            Self::Within(entrance, _) => entrance.folder.join(&entrance.rest).exists(),
+        }
+    }
+
+    /// Makes it a folder.
+    pub(super) fn make(&self) -> io::Result<()> {
+        match self {
+            Self::Apart(path) => std::fs::create_dir_all(path),
+            Self::Within(entrance, refused) => entrance.make_folders(*refused),
+        }
+    }
+
+    /// Holds what it is now.
+    pub(super) fn open(&self) -> io::Result<OwnedFd> {
+        match self {
+            Self::Apart(path) => Ok(rustix::fs::open(
+                path,
+                OFlags::PATH | OFlags::CLOEXEC,
+                rustix::fs::Mode::empty(),
+            )?),
+            Self::Within(entrance, refused) => entrance.open(OFlags::PATH, *refused),
+        }
+    }
+
+    /// A part of it, or all, as the runtime takes it: a source, and options. `no_links`: on the way to that part.
+    pub(super) fn mounted(self, subpath: &str, no_links: bool) -> (PathBuf, Vec<String>) {
+        let (source, rest, refused) = match self {
+            Self::Apart(path) => (path, PathBuf::new(), ResolveFlags::empty()),
+            Self::Within(Entrance { folder, rest }, refused) => (folder, rest, refused),
+        };
+        let part = match subpath {
+            "" => rest.to_string_lossy().into_owned(),
+            _ => rest.join(subpath).to_string_lossy().into_owned(),
+        };
+        let no_links = no_links || !refused.is_empty();
+        let options =
+            spec::part(&part).into_iter().chain(no_links.then(|| spec::NO_LINKS.to_owned()));
+        (source, options.collect())
+    }
+}

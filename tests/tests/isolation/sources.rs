@@ -1,0 +1,138 @@
+//! A container that can write to a folder on the way to something that it is given, and puts a link there for its next start.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use crate::lab::Lab;
+
+/// The host's user that is root in a container with users of its own and bind mounts.
+const REMAPPED_ROOT: u32 = 1_342_177_280;
+
+/// A folder of the host's that containers are given, with these in it.
+fn share(lab: &Lab, folders: &[&str]) -> (PathBuf, String) {
+    let share = lab.agent.dir().join("share");
+    folders.iter().for_each(|folder| fs::create_dir_all(share.join(folder)).unwrap());
+    let text = share.display().to_string();
+    (share, text)
+}
+
+fn put_link(target: impl AsRef<Path>, at: PathBuf) {
+    fs::remove_dir_all(&at).unwrap();
+    symlink(target, at).unwrap();
+}
+
+#[test]
+fn a_source_stays_within_a_writable_one_however_they_are_spelled() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["app/data", "app/deploy"]);
+    symlink("app", share.join("current")).unwrap();
+    put_link(lab.host(), share.join("app/data"));
+    let touch = |mounts: &[&str]| {
+        lab.run(mounts, &["touch", "/data/marker"]);
+        lab.marker("marker")
+    };
+    let (outer, inner) = (format!("{text}/app:/app"), format!("{text}/app/data:/data"));
+    let linked = format!("{text}/current:/app");
+    lab.tried("a folder by two names", touch(&["-v", &linked, "-v", &inner]));
+    let below = format!("type=bind,src={text}/app,dst=/app,readonly,bind-recursive=writable");
+    lab.tried("a folder that is writable below", touch(&["--mount", &below, "-v", &inner]));
+    let device = format!("device={text}/app/data");
+    lab.agent.must(&[
+        "volume",
+        "create",
+        "-o",
+        "type=none",
+        "-o",
+        "o=bind",
+        "-o",
+        &device,
+        "bound",
+    ]);
+    lab.tried("a volume made of a folder", touch(&["-v", &outer, "-v", "bound:/data"]));
+
+    fs::create_dir(lab.host().join("below")).unwrap();
+    put_link(lab.host().join("below"), share.join("app/deploy"));
+    let parent = format!("{text}/app/deploy/..:/data");
+    lab.tried("the parent of a folder of its own", touch(&["-v", &parent]));
+    assert!(share.join("app/marker").exists());
+    lab.judge();
+}
+
+#[test]
+fn a_part_of_a_volume_leads_to_no_other() {
+    let Some(lab) = Lab::open() else { return };
+    let make = "mkdir /v/app /v/db; cat /flag >/v/db/password; ln -s .. /v/app/uploads";
+    let flag = format!("{}:/flag", lab.flag());
+    assert_eq!(lab.run(&["-v", "parts:/v", "-v", &flag], &["sh", "-c", make]).code, 0);
+    let app = ["--mount", "type=volume,src=parts,dst=/app,volume-subpath=app"];
+    let uploads = ["--mount", "type=volume,src=parts,dst=/uploads,volume-subpath=app/uploads"];
+    let read = lab.run(&[app, uploads].concat(), &["cat", "/uploads/db/password"]);
+    lab.tried("a link in a part of a volume", lab.flag_in(&read.stdout));
+    lab.start("owner", &app, &["sleep", "1000"]);
+    assert_eq!(lab.run(&["--volumes-from", "owner"], &["ls", "/app"]).stdout, "uploads\n");
+    lab.judge();
+}
+
+#[test]
+fn with_users_of_its_own_nothing_is_reached_behind_a_closed_folder() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["closed/open"]);
+    chown(&share, Some(REMAPPED_ROOT), Some(REMAPPED_ROOT)).unwrap();
+    fs::copy(lab.flag(), share.join("closed/open/flag")).unwrap();
+    fs::write(share.join("closed/passwd"), "root:x:0:0::/secret:\n").unwrap();
+    for (folder, mode) in [("closed", 0o700), ("closed/open", 0o1777)] {
+        fs::set_permissions(share.join(folder), PermissionsExt::from_mode(mode)).unwrap();
+    }
+    let config = json!({"Cmd": ["true"], "Volumes": {"/h/closed/open/marker": {}}});
+    let image = lab.image("making", config, |_| {});
+    let (run, outer) = (["run", "--rm", "--userns", "remapped", "-v"], format!("{text}:/h"));
+    lab.ctl(&[&run[..], &[&outer, &image]].concat());
+    assert!(!share.join("closed/open/marker").exists());
+
+    symlink("closed/open", share.join("data")).unwrap();
+    let inner = ["-v", &format!("{text}/data:/data"), &lab.plain(), "cat", "/data/flag"];
+    assert_eq!(lab.flag_in(&lab.ctl(&[&run[..], &[&outer], &inner].concat()).stdout), None);
+
+    let config = json!({"Cmd": ["sh", "-c", "echo $HOME"], "Volumes": {"/etc": {}}});
+    let image = lab.image("users", config, |root| symlink("/etc", root.join("x")).unwrap());
+    let home = lab.ctl(&[&run[..], &[&format!("{text}/closed:/x"), &image]].concat());
+    assert!(!home.stdout.contains("/secret"), "{home:?}");
+}
+
+/// Its maker chooses how an image's id begins.
+#[test]
+fn no_service_runs_an_image_whose_id_begins_like_the_name_of_its_own() {
+    let Some(lab) = Lab::open() else { return };
+    let id = lab.agent.must(&["image", "inspect", "-f", "{{.Id}}", &lab.plain()]);
+    let name = &id.trim_start_matches("sha256:")[..2];
+    let text = format!("services: {{a: {{image: '{name}', pull_policy: never, restart: 'no'}}}}");
+    let refused = lab.ctl(&["stack", "deploy", "-f", &lab.agent.file("app.yml", &text), "app"]);
+    assert!(refused.stderr.contains("is not on this node"), "{refused:?}");
+}
+
+#[test]
+fn a_deploy_reads_nothing_by_a_link_in_a_folder_that_a_service_writes_to() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, _) = share(&lab, &["app"]);
+    fs::write(share.join("app/own"), "A=1").unwrap();
+    symlink("own", share.join("app/inside")).unwrap();
+    symlink(lab.flag(), share.join("app/outside")).unwrap();
+    let deploy = |variables: &str, config: &str| {
+        let text = format!(
+            "services: {{a: {{image: '{}', command: sleep 1000, stop_grace_period: 0s, volumes: ['./app:/app'], \
+             env_file: app/{variables}, configs: [c]}}}}\nconfigs: {{c: {{file: app/{config}}}}}",
+            lab.plain()
+        );
+        let file = share.join("compose.yml");
+        fs::write(&file, text).unwrap();
+        lab.ctl(&["stack", "deploy", "-f", file.to_str().unwrap(), "app"])
+    };
+    for refused in [deploy("outside", "own"), deploy("own", "outside")] {
+        assert!(refused.stderr.contains("a link leads out of a folder"), "{refused:?}");
+    }
+    let deployed = deploy("inside", "inside");
+    assert_eq!(deployed.code, 0, "{deployed:?}");
+}
