@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::fs;
 use std::io;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -16,7 +15,7 @@ use shoal_proto::v1::{BuildDone, BuildSpec, Platform, Ulimit};
 use shoal_proto::{ByteSize, image_name};
 
 use super::context::{Archive, Contexts, Held, Piped, Script, Source, is_address, limited, piped};
-use super::export::Export;
+use super::export::{Export, Target, check_place};
 use super::moot::Moot;
 use super::progress::Style;
 use super::run::{Job, Outcome, build};
@@ -26,6 +25,7 @@ use crate::command::container::options::{self, build_args, pairs, ulimit};
 use crate::command::image::push::push;
 use crate::command::platform::platform;
 use crate::output;
+use crate::unfinished::Unfinished;
 
 /// The variable that fixes all times of what is made (reproducible-builds.org).
 const EPOCH: &str = "SOURCE_DATE_EPOCH";
@@ -169,6 +169,13 @@ impl Options {
 
     fn job(&self, context: &str) -> anyhow::Result<Job> {
         let (script, mut contexts) = self.open(context)?;
+        let outputs = self.output.iter().filter_map(|export| match &export.target {
+            Target::File(path) | Target::Folder(path) => Some(path),
+            Target::Nowhere | Target::Stdout => None,
+        });
+        for path in outputs.chain(&self.iidfile).chain(&self.metadata_file) {
+            check_place(Path::new(context), path)?;
+        }
         for text in &self.build_context {
             let Some((name, source)) = text.split_once('=') else {
                 bail!("--build-context {text}: want NAME=FOLDER, or an address behind it");
@@ -267,7 +274,7 @@ impl Options {
             output::line(&made.id)?;
         }
         if let Some(path) = &self.iidfile {
-            fs::write(path, &made.id).with_context(|| format!("can't write {}", path.display()))?;
+            write(path, &made.id)?;
         }
         if let Some(path) = &self.metadata_file {
             let metadata = json!({
@@ -275,11 +282,16 @@ impl Options {
                 "containerimage.digest": made.digest,
                 "image.name": tags.join(","),
             });
-            let text = format!("{metadata:#}\n");
-            fs::write(path, text).with_context(|| format!("can't write {}", path.display()))?;
+            write(path, &format!("{metadata:#}\n"))?;
         }
         Ok(())
     }
+}
+
+fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+    let mut file = Unfinished::new(path)?;
+    file.write(text.as_bytes())?;
+    file.finish()
 }
 
 /// The time that all of it is to have, where somebody says one.
