@@ -21,4 +21,8 @@ cargo_tool deny 0.20.2 || {
 }
 cargo deny --log-level error check bans licenses sources
 say "cargo clippy"
-cargo clippy --workspace --all-targets -- -D warnings
+if [ "${RUSTC_WORKSPACE_WRAPPER:-}" -ef scripts/clippy-compiler.sh ]; then
+    cargo build --workspace --all-targets
+else
+    cargo clippy --workspace --all-targets -- -D warnings
+fi
