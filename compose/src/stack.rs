@@ -45,6 +45,19 @@ impl Stack {
         self.project.environments.own.get(name).map(String::as_str)
     }
 
+    /// The first of the files that it was made of, as the user gave it.
+    #[must_use]
+    pub fn first_file(&self) -> &str {
+        &self.project.log.source(0).path
+    }
+
+    /// Paths of the host's that services mount to write to, each with the service's name; also of those whose profiles
+    /// are not active, which may run all the same.
+    #[must_use]
+    pub fn written_paths(&self) -> Vec<(String, String)> {
+        project_path::written(&self.project)
+    }
+
     /// What the cluster has against it, shown at the line with the last of those keys that a file has:
     /// `services/web/ports`. None when none has any.
     #[must_use]

@@ -235,7 +235,8 @@ pub(crate) async fn write_archive<T>(
         return Ok(io::stdout().flush()?);
     };
     mind_signals()?;
-    let mut file = Unfinished::new(path)?;
+    // As in Docker: it has what only root may read in the image or the container.
+    let mut file = if path.exists() { Unfinished::new(path)? } else { Unfinished::private(path)? };
     while let Some(piece) = next {
         file.write(data(&piece))?;
         next = pieces.message().await?;

@@ -355,7 +355,7 @@ fn a_rollback_goes_back_to_the_files_that_a_task_which_started_first_has_not_had
     update(&["-d", "--health-cmd", "false", "--health-start-period", "1h"]);
     assert_eq!(found_at_start(&agent, "db", 4), "start");
     crash(&agent, "db");
-    until("it has ended", || agent.must(&["service", "ls"]), |list| list.contains("0/1"));
+    assert_eq!(found_at_start(&agent, "db", 5), "start kept own");
     agent.must(&["service", "rollback", "-q", "db"]);
     until_back(5);
 

@@ -56,17 +56,30 @@ impl Shared {
             found => Ok(found),
         }
     }
+
+    /// Opens a file to read. Within one of them it is a regular one: to open another kind may do something.
+    ///
+    /// # Errors
+    /// EXDEV: a link leads out of one.
+    pub fn open(&self, path: &Path) -> io::Result<fs::File> {
+        let Some(Entrance { folder, rest }) = self.entrance(path)? else {
+            return fs::File::open(path);
+        };
+        let top = Folder::at(&folder)?;
+        let open = |rest: &Path| top.regular_of_host(rest, beneath(ResolveFlags::empty()));
+        let opened = open(&rest).or_else(|error| {
+            // An absolute link counts as one that does, wherever it leads.
+            let real = path.canonicalize().ok().filter(|_| leads_out(&error));
+            real.as_ref().and_then(|real| real.strip_prefix(&folder).ok()).map_or(Err(error), open)
+        });
+        opened?.ok_or_else(|| io::Error::other("it is no regular file"))
+    }
 }
 
 impl Entrance {
     /// Opens what the path means, by no link that leads out of the folder (EXDEV) or that `refused` names (ELOOP).
     pub fn open(&self, flags: OFlags, refused: ResolveFlags) -> io::Result<OwnedFd> {
         Folder::at(&self.folder)?.resolve(&self.rest, flags, beneath(refused))
-    }
-
-    /// The same of a regular file, to read. None: another kind of file, which is not opened.
-    pub fn regular(&self) -> io::Result<Option<fs::File>> {
-        Folder::at(&self.folder)?.regular_of_host(&self.rest, beneath(ResolveFlags::empty()))
     }
 
     /// Makes it a folder, with those on the way that are missing; links as with [`Self::open`].
@@ -95,6 +108,20 @@ pub fn leads_out(error: &io::Error) -> bool {
     Errno::from_io_error(error) == Some(Errno::XDEV)
 }
 
+/// Whether a path is of that folder, or passes through it.
+#[must_use]
+pub fn is_within(path: &Path, folder: &Path) -> bool {
+    let Some(folder) = identity(folder) else { return false };
+    identity(path) == Some(folder) || enter(path, &[folder]).is_some()
+}
+
+/// Whether it is one of the folders that are full of the host's own links. Who can write to one has the host anyway.
+#[must_use]
+pub fn is_hosts_own(folder: &Path) -> bool {
+    const OWN: [&str; 8] = ["/", "/dev", "/etc", "/proc", "/run", "/sys", "/usr", "/var"];
+    folder.canonicalize().is_ok_and(|real| OWN.iter().any(|own| real == Path::new(own)))
+}
+
 fn beneath(refused: ResolveFlags) -> ResolveFlags {
     ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | refused
 }
@@ -104,34 +131,43 @@ fn identity(path: &Path) -> Option<Identity> {
     Some((found.dev(), found.ino()))
 }
 
-/// Walks as the kernel does, until a name is to be looked up in one of the folders.
+/// Walks as the kernel does, until a name is to be looked up in one of the folders; and on through real folders for as long
+/// as a `..` is to come, by which the path may leave it again.
 fn enter(path: &Path, folders: &[Identity]) -> Option<Entrance> {
     if folders.is_empty() {
         return None;
     }
     let (mut here, mut rest) = (PathBuf::from("/"), std::path::absolute(path).ok()?);
+    let mut entered: Option<Entrance> = None;
     let mut links = 0;
     loop {
         let mut parts = rest.components();
-        let next = parts.next()?;
+        let Some(next) = parts.next() else { return entered };
         let mut after = parts.as_path().to_owned();
         match next {
             Component::RootDir => here = PathBuf::from("/"),
-            Component::ParentDir => drop(here.pop()),
             Component::CurDir | Component::Prefix(_) => {}
-            Component::Normal(_) if folders.contains(&identity(&here)?) => {
-                return Some(Entrance { folder: here, rest });
+            Component::ParentDir => {
+                here.pop();
+                entered.take_if(|entrance| entrance.folder == here);
             }
             // Its links do not say where they lead.
-            Component::Normal(_) if here == Path::new("/proc") => return None,
-            Component::Normal(name) => match fs::read_link(here.join(name)) {
-                Ok(_) if links == MOST_LINKS => return None,
-                Ok(target) => {
-                    links += 1;
-                    after = target.components().chain(after.components()).collect();
+            Component::Normal(_) if here == Path::new("/proc") => return entered,
+            Component::Normal(name) => {
+                if entered.is_none() && folders.contains(&identity(&here)?) {
+                    entered = Some(Entrance { folder: here.clone(), rest: rest.clone() });
                 }
-                Err(_) => here.push(name),
-            },
+                let may_leave = parts.any(|part| part == Component::ParentDir);
+                match fs::read_link(here.join(name)) {
+                    link if entered.is_some() && (link.is_ok() || !may_leave) => return entered,
+                    Ok(_) if links == MOST_LINKS => return None,
+                    Ok(target) => {
+                        links += 1;
+                        after = target.components().chain(after.components()).collect();
+                    }
+                    Err(_) => here.push(name),
+                }
+            }
         }
         rest = after;
     }
@@ -164,10 +200,23 @@ mod tests {
             assert_eq!(entrance.folder, top.join("app"));
             Some(entrance.rest.display().to_string())
         };
-        for path in ["app/data/x", "current/data/x", "other/../app/./data/x", "short/x"] {
+        for path in [
+            "app/data/x",
+            "current/data/x",
+            "other/../app/./data/x",
+            "short/x",
+            "app/data/../data/x",
+        ] {
             assert_eq!(rest(path).as_deref(), Some("data/x"), "{path}");
         }
-        for path in ["app", "current/", "current/../other", "missing/app/x"] {
+        for path in [
+            "app",
+            "current/",
+            "current/../other",
+            "missing/app/x",
+            "app/data/..",
+            "app/data/../../other/x",
+        ] {
             assert_eq!(rest(path), None, "{path}");
         }
     }
@@ -183,6 +232,23 @@ mod tests {
                 |found: Option<Entrance>| found.unwrap().open(OFlags::PATH, ResolveFlags::empty());
             assert!(leads_out(&shared.entrance(&link).and_then(open).unwrap_err()), "{target}");
             fs::remove_file(&link).unwrap();
+        }
+    }
+
+    #[test]
+    fn files_are_opened_by_links_that_stay_inside() {
+        let (_dir, top) = host();
+        for (file, link) in [("app/data/own", "app/in"), ("other/secret", "app/out")] {
+            fs::write(top.join(file), "").unwrap();
+            symlink(top.join(file), top.join(link)).unwrap();
+        }
+        symlink("../other", top.join("app/away")).unwrap();
+        let shared = Shared::of(&[top.join("app/data/..")]);
+        for path in ["app/in", "app/data/../in", "app/data/../../other/secret"] {
+            shared.open(&top.join(path)).unwrap();
+        }
+        for path in ["app/out", "app/away/../other/secret"] {
+            assert!(leads_out(&shared.open(&top.join(path)).unwrap_err()), "{path}");
         }
     }
 

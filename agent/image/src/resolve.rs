@@ -45,12 +45,7 @@ impl ImageStore {
             };
             return self.blocking(&name, find).await.map(known);
         }
-        let sources = Sources::new(&self.inner.registries, reference, logins);
-        let ask = sources.digest(reference.tag().unwrap_or("latest"));
-        let asked = tokio::time::timeout(PATIENCE, ask).await.unwrap_or_else(|_| {
-            let (host, seconds) = (reference.registry().to_owned(), PATIENCE.as_secs());
-            Err(RegistryError::Timeout { host, seconds })
-        });
+        let asked = self.ask_digest(reference, logins).await;
         asked.map(known).or_else(|error| {
             // It may be of another node, where it was made, and no registry have it.
             let is_only_here = pulled == Some(SystemTime::UNIX_EPOCH);
@@ -58,6 +53,20 @@ impl ImageStore {
                 index.digest_at_registry(reference).filter(|_| error.is_away() || is_only_here);
             let digest = last.ok_or(error)?;
             Ok(Pinned { digest, is_remembered: true })
+        })
+    }
+
+    /// What its registry says that a tag means, whatever has that name here.
+    pub(crate) async fn ask_digest(
+        &self,
+        reference: &Reference,
+        logins: &Logins,
+    ) -> Result<Digest, RegistryError> {
+        let sources = Sources::new(&self.inner.registries, reference, logins);
+        let ask = sources.digest(reference.tag().unwrap_or("latest"));
+        tokio::time::timeout(PATIENCE, ask).await.unwrap_or_else(|_| {
+            let (host, seconds) = (reference.registry().to_owned(), PATIENCE.as_secs());
+            Err(RegistryError::Timeout { host, seconds })
         })
     }
 }

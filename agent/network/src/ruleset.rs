@@ -529,13 +529,14 @@ const NEIGHBOURS: &str = "    \
     iifname \"VETHS\" ip6 saddr { ::, fe80::/10 } drop\n";
 
 /// Before connections are tracked. A container sends from its own addresses alone: IPv6 has no rp_filter, and a host may
-/// have a loose one for all of its devices.
+/// have a loose one for all of its devices. Nor does a neighbour of the node send from a container's.
 const ARRIVING: &str = r#"
   chain arriving {
     type filter hook prerouting priority raw; policy accept;
     iifname "VETHS" goto own_senders
     WRAPPED_IN
     TOLD_APART
+    FAMILY saddr @subnets iifname != "OVERLAY_DEVICE" goto own_senders
   }
   chain own_senders {
     LINK_LOCALfib saddr . iif oif missing drop

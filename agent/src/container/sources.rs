@@ -6,15 +6,12 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{OFlags, ResolveFlags};
-use shoal_files::shared::{Entrance, Shared, leads_out};
+use shoal_files::shared::{Entrance, Shared, is_hosts_own, is_within, leads_out};
 use shoal_proto::v1::{Mount, MountType};
 use shoal_runtime::spec;
 
 use super::mounts::{clean, volume};
 use crate::node::Node;
-
-/// Who can write to one of these has the host anyway, and they are full of links.
-const HOSTS_OWN: [&str; 8] = ["/", "/dev", "/etc", "/proc", "/run", "/sys", "/usr", "/var"];
 
 /// The sources of one container's mounts.
 pub(super) struct Sources<'a> {
@@ -45,7 +42,8 @@ impl<'a> Sources<'a> {
         let paths: Vec<_> = all.iter().filter_map(|one| Some((one, plain(path(one)?)))).collect();
         let writable =
             paths.iter().filter(|(one, _)| !one.read_only || one.recursive == "writable");
-        let writable = Shared::of(&writable.map(|(_, path)| path).collect::<Vec<_>>());
+        let writable = writable.map(|(_, path)| path).filter(|path| !is_hosts_own(path));
+        let writable = Shared::of(&writable.collect::<Vec<_>>());
         Self { all, paths, writable, has_own_users }
     }
 
@@ -65,9 +63,7 @@ impl<'a> Sources<'a> {
             )
         };
         let entrance = self.writable.entrance(path).map_err(|_| refuse("a folder"))?;
-        let is_watched =
-            |found: &Entrance| HOSTS_OWN.iter().all(|own| found.folder != Path::new(own));
-        let Some(entrance) = entrance.filter(is_watched) else {
+        let Some(entrance) = entrance else {
             return Ok(Some(Source::Apart(path.clone())));
         };
         // The runtime sees to it. This is for the words.
@@ -94,10 +90,7 @@ impl<'a> Sources<'a> {
     /// left out. A link that stays within the folder could lead a further mount there. One with users of its own is kept
     /// from all that its root may not read.
     fn has_guarded_part(&self, folder: &Path) -> bool {
-        let shared = Shared::of(&[folder]);
-        // A name in it, so that the folder itself counts.
-        let is_of_it = |path: &Path| matches!(shared.entrance(&path.join("_")), Ok(Some(_)));
-        self.paths.iter().filter(|(_, path)| is_of_it(path)).any(|(outer, _)| {
+        self.paths.iter().filter(|(_, path)| is_within(path, folder)).any(|(outer, _)| {
             let is_below = |one: &Mount| {
                 one.target != outer.target && Path::new(&one.target).starts_with(&outer.target)
             };

@@ -32,6 +32,31 @@ impl ProjectPath {
     }
 }
 
+pub(super) fn written(project: &Project) -> Vec<(String, String)> {
+    let path = |mount: &Node| {
+        let source = mount.text_of("source")?;
+        if mount.text_of("type")? == "bind" {
+            return Some(source.to_owned());
+        }
+        let options = project.root.get("volumes")?.get(source)?.get("driver_opts")?;
+        let mut flags = options.text_of("o")?.split(',');
+        let is_bound = flags.any(|flag| ["bind", "rbind"].contains(&flag.trim()));
+        options.text_of("device").filter(|_| is_bound).map(str::to_owned)
+    };
+    let is_written = |mount: &&Node| {
+        let below = mount.get("bind").and_then(|bind| bind.text_of("recursive"));
+        !mount.is_true("read_only") || below == Some("writable")
+    };
+    let mut paths = Vec::new();
+    for (key, service) in project.services().chain(&project.inactive) {
+        let mounts = service.get("volumes").map(Node::as_list).unwrap_or_default().iter();
+        paths.extend(
+            mounts.filter(is_written).filter_map(path).map(|path| (path, key.name.clone())),
+        );
+    }
+    paths
+}
+
 pub(super) fn read(project: &Project, services: &[StackService], log: &Log) -> Vec<ProjectPath> {
     let mut paths = Vec::new();
     let nodes: BTreeMap<&str, &Node> =

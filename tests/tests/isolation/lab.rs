@@ -143,6 +143,11 @@ impl Lab {
         self.tries.borrow_mut().push((attack.to_owned(), got));
     }
 
+    /// Whether defences were taken away, and with them what they say.
+    pub(crate) fn is_weakened(&self) -> bool {
+        std::env::var_os(WEAKENED).is_some()
+    }
+
     /// To be called at the end.
     pub(crate) fn judge(self) {
         let weakened = std::env::var(WEAKENED).unwrap_or_default();

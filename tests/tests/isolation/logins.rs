@@ -77,3 +77,14 @@ fn the_agent_has_a_umask_of_its_own() {
     assert!(status.contains("Umask:\t0022"), "{status}");
     assert_eq!(lab.run(&[], &["sh", "-c", "umask"]).stdout, "0022\n");
 }
+
+#[test]
+fn archives_of_images_and_containers_are_their_makers_alone() {
+    let Some(lab) = Lab::open() else { return };
+    lab.agent.must(&["create", "--name", "box", &lab.plain()]);
+    for (command, of) in [("export", "box"), ("save", &lab.plain())] {
+        let archive = lab.on_host(command);
+        lab.agent.must(&[command, "-o", &archive, of]);
+        assert_eq!(fs::metadata(archive).unwrap().permissions().mode() & 0o777, 0o600, "{command}");
+    }
+}

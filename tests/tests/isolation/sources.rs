@@ -57,7 +57,7 @@ fn a_source_stays_within_a_writable_one_however_they_are_spelled() {
     put_link(lab.host().join("below"), share.join("app/deploy"));
     let parent = format!("{text}/app/deploy/..:/data");
     lab.tried("the parent of a folder of its own", touch(&["-v", &parent]));
-    assert!(share.join("app/marker").exists());
+    assert!(lab.is_weakened() || share.join("app/marker").exists());
     lab.judge();
 }
 
@@ -94,12 +94,14 @@ fn with_users_of_its_own_nothing_is_reached_behind_a_closed_folder() {
 
     symlink("closed/open", share.join("data")).unwrap();
     let inner = ["-v", &format!("{text}/data:/data"), &lab.plain(), "cat", "/data/flag"];
-    assert_eq!(lab.flag_in(&lab.ctl(&[&run[..], &[&outer], &inner].concat()).stdout), None);
+    let read = lab.ctl(&[&run[..], &[&outer], &inner].concat());
+    lab.tried("a link to what is behind a closed folder", lab.flag_in(&read.stdout));
 
     let config = json!({"Cmd": ["sh", "-c", "echo $HOME"], "Volumes": {"/etc": {}}});
     let image = lab.image("users", config, |root| symlink("/etc", root.join("x")).unwrap());
     let home = lab.ctl(&[&run[..], &[&format!("{text}/closed:/x"), &image]].concat());
     assert!(!home.stdout.contains("/secret"), "{home:?}");
+    lab.judge();
 }
 
 /// Its maker chooses how an image's id begins.
@@ -120,19 +122,30 @@ fn a_deploy_reads_nothing_by_a_link_in_a_folder_that_a_service_writes_to() {
     fs::write(share.join("app/own"), "A=1").unwrap();
     symlink("own", share.join("app/inside")).unwrap();
     symlink(lab.flag(), share.join("app/outside")).unwrap();
-    let deploy = |variables: &str, config: &str| {
+    fs::write(share.join("Dockerfile"), format!("FROM {}", lab.plain())).unwrap();
+    let deploy = |mount: &str, reads: &str, file: &str| {
         let text = format!(
-            "services: {{a: {{image: '{}', command: sleep 1000, stop_grace_period: 0s, volumes: ['./app:/app'], \
-             env_file: app/{variables}, configs: [c]}}}}\nconfigs: {{c: {{file: app/{config}}}}}",
-            lab.plain()
+            "services:\n  w: {{image: other, profiles: [other], volumes: ['{mount}']}}\n  \
+             r: {{image: '{}', command: sleep 1000, stop_grace_period: 0s, {}}}\n\
+             secrets: {{s: {{file: app/{file}}}}}\n\
+             volumes: {{bound: {{driver: local, driver_opts: {{type: none, o: bind, device: ./app}}}}}}",
+            lab.plain(),
+            reads.replace("FILE", file)
         );
         let file = share.join("compose.yml");
         fs::write(&file, text).unwrap();
         lab.ctl(&["stack", "deploy", "-f", file.to_str().unwrap(), "app"])
     };
-    for refused in [deploy("outside", "own"), deploy("own", "outside")] {
-        assert!(refused.stderr.contains("a link leads out of a folder"), "{refused:?}");
+    let absolute = format!("{}/app:/app", share.display());
+    for (mount, reads) in [
+        ("./app:/app", "secrets: [s]"),
+        ("./app:/app", "build: {context: ., secrets: [s]}, pull_policy: build"),
+        ("bound:/app", "secrets: [s]"),
+        (&absolute, "env_file: app/FILE"),
+    ] {
+        let refused = deploy(mount, reads, "outside");
+        assert!(refused.stderr.contains("a link leads out of a folder"), "{reads}: {refused:?}");
     }
-    let deployed = deploy("inside", "inside");
+    let deployed = deploy("./app:/app", "env_file: app/FILE, secrets: [s]", "inside");
     assert_eq!(deployed.code, 0, "{deployed:?}");
 }

@@ -177,8 +177,9 @@ fn a_source_within_a_writable_one_stays_there() {
     let swap = format!("mv /share/conf /share/old && ln -s {} /share/conf", lab.host().display());
     assert_eq!(lab.run(&mounts, &["sh", "-c", &swap]).code, 0);
     let refused = lab.run(&mounts, &["touch", "/conf/marker"]);
-    assert_eq!(lab.marker("marker"), None);
-    assert!(refused.stderr.contains("leads out of"), "{refused:?}");
+    lab.tried("CVE-2017-1002101", lab.marker("marker"));
+    assert!(lab.is_weakened() || refused.stderr.contains("leads out of"), "{refused:?}");
+    lab.judge();
 }
 
 /// The link stays within the folder, and leads to the part of it that the container may only read.

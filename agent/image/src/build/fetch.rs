@@ -25,7 +25,7 @@ use super::context::{Opened, extract, receive, staged};
 use super::gate::Gate;
 use super::put::archive;
 use super::stop::Stop;
-use super::workshop::{NOBODY, Workshop};
+use super::workshop::{GROUP, NOBODY, Workshop};
 use crate::digest::{Digest, Hasher};
 use crate::error::{ImageError, is_full};
 use crate::layer::Room;
@@ -342,7 +342,7 @@ impl Git {
         command.env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
         command.env("GIT_SSH_COMMAND", "ssh -o BatchMode=yes -o StrictHostKeyChecking=yes");
         if rustix::process::geteuid().is_root() {
-            command.uid(NOBODY).gid(NOBODY);
+            command.uid(NOBODY).gid(GROUP);
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut git = command.kill_on_drop(true).spawn().map_err(|error| match error.kind() {

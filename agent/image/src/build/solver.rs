@@ -230,17 +230,21 @@ impl Solver {
                 let reference: Reference = name.parse()?;
                 // A tag before a digest is a stranger's word, and no image is to get it for that.
                 let pinned = reference.digest().map(|digest| reference.at(digest.clone()));
-                let mut reference = pinned.unwrap_or(reference);
+                let reference = pinned.unwrap_or(reference);
                 let images = ImageStore { inner: Arc::clone(store) };
-                // Nor does the image of another platform take the tag from the one that is here.
                 let is_pulled = store.catalog.current().pulled(&reference).is_some();
-                if own.is_some()
-                    && is_pulled
-                    && let Ok(found) = images.pin(&reference, &self.logins).await
-                {
-                    reference = reference.at(found.digest);
-                }
-                let pulled = images.pull(&reference, platform, &self.logins, progress).await;
+                let pull = async {
+                    // Nor does the image of another platform take the tag from the one that is here.
+                    let reference = match own.is_some() && reference.digest().is_none() {
+                        true if is_pulled => {
+                            reference.at(images.pin(&reference, &self.logins).await?.digest)
+                        }
+                        true => reference.at(images.ask_digest(&reference, &self.logins).await?),
+                        false => reference.clone(),
+                    };
+                    images.pull(&reference, platform, &self.logins, progress).await
+                };
+                let pulled = pull.await;
                 let told = |source| match own {
                     Some(own) => {
                         let (image, own, wanted) =

@@ -17,6 +17,9 @@ use crate::remove::remove_tree;
 
 /// Nobody, on every Linux (systemd's documentation, "Users, Groups, UIDs and GIDs").
 pub(super) const NOBODY: u32 = 65_534;
+/// Git's group, which neither Debian (policy, 9.2.2) nor systemd gives out. By it others who are nobody are kept from its
+/// files and its variables (ptrace(2), "Ptrace access mode checking").
+pub(super) const GROUP: u32 = 65_529;
 /// For one that was killed to be gone.
 const PATIENCE: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 /// How often those are looked for who were made while others were killed.
@@ -43,7 +46,7 @@ impl Workshop {
         let name = format!("shoal-git-{now:x}-{}", NEXT.fetch_add(1, Ordering::Relaxed));
         let (folder, link) = (std::env::temp_dir().join(&name), links.join(&name));
         symlink(&folder, &link)?;
-        if let Err(error) = DirBuilder::new().mode(0o711).create(&folder) {
+        if let Err(error) = DirBuilder::new().mode(0o710).create(&folder) {
             // Whatever is there is not this one's.
             let _ = fs::remove_file(&link);
             return Err(error);
@@ -51,7 +54,8 @@ impl Workshop {
         let workshop = Self { path: folder.join(WITHIN), folder, link };
         DirBuilder::new().mode(0o700).create(&workshop.path)?;
         if rustix::process::geteuid().is_root() {
-            chown(&workshop.path, Some(NOBODY), Some(NOBODY))?;
+            chown(&workshop.folder, None, Some(GROUP))?;
+            chown(&workshop.path, Some(NOBODY), Some(GROUP))?;
         }
         Ok(workshop)
     }
@@ -143,11 +147,13 @@ mod tests {
         let workshop = Workshop::new(links.path()).unwrap();
         let as_nobody = |program: &str, to: &Path| {
             let mut command = Command::new(program);
-            command.arg(workshop.path()).arg(to).uid(NOBODY).gid(NOBODY);
+            command.arg(workshop.path()).arg(to).uid(NOBODY).gid(GROUP);
             command.output().unwrap().status.success()
         };
         let other = workshop.path().with_file_name("other");
         assert!(!as_nobody("mv", &other) && !as_nobody("mv", &std::env::temp_dir().join("other")));
         assert!(as_nobody("touch", &workshop.path().join("file")));
+        let stranger = Command::new("ls").arg(workshop.path()).uid(NOBODY).gid(NOBODY).output();
+        assert!(!stranger.unwrap().status.success());
     }
 }

@@ -159,6 +159,15 @@ async fn a_dockerfile_gives_no_image_a_name() {
     server.manifest("db", "1", INDEX, &index(&[("amd64", &good), ("arm64", &arm)]));
     from(format!("--platform=linux/arm64 {name}")).await.unwrap();
     assert_eq!(store.store.resolve(&name).await.unwrap().unwrap().id, good.id());
+
+    // Nor that of one that was made here.
+    let own = server.name("db:arm");
+    let (dockerfile, tags) = (Some(format!("FROM {name}\nLABEL own=1\n")), vec![own.clone()]);
+    let spec = BuildSpec { dockerfile, tags, ..BuildSpec::default() };
+    build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap();
+    let made = store.store.resolve(&own).await.unwrap().unwrap().id;
+    from(format!("--platform=linux/arm64 {own}")).await.unwrap();
+    assert_eq!(store.store.resolve(&own).await.unwrap().unwrap().id, made);
 }
 
 #[tokio::test]

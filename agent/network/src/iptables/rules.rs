@@ -319,6 +319,11 @@ impl Writer<'_> {
         for rule in of_the_link.iter().chain(&["-m rpfilter --invert -j DROP"]) {
             self.add(Table::Raw, "SENDERS", (*rule).to_owned());
         }
+        // Nor does a neighbour of the node send from a container's.
+        let forged = self.chains.named("FORGED");
+        self.add(Table::Raw, "PREROUTING", format!("! -i {veths} -j {forged}"));
+        self.add(Table::Raw, "FORGED", format!("-i {} -j RETURN", self.names.overlay()));
+        self.each(Table::Raw, "FORGED", |one| format!("-s {} -j {senders}", one.subnet));
     }
 
     /// Connections from where this node has no way to by itself are marked with the one that they came by, and their

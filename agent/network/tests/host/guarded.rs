@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::time::Duration;
 
 use shoal_network::{Attachment, Container, Desired, Engine, FirewallKind, Overlay, Peer};
 
@@ -64,6 +65,31 @@ pub(crate) fn strangers_get_no_further_than_before() {
             fs::write(FORWARDING, "1").unwrap();
             engine.apply(&desired()).await.unwrap();
             assert_eq!(pass(), [true; 2], "{kind}, on a router");
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn no_neighbour_sends_as_a_container() {
+    let outside = neighbour("up0", "192.0.2");
+    lab::run_in(&outside, "ip", &["address", "add", "10.64.0.7/32", "dev", "up0"]);
+    for device in ["all", "up0"] {
+        fs::write(format!("/proc/sys/net/ipv4/conf/{device}/rp_filter"), "0").unwrap();
+    }
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let (engine, container) = with_container(kind, dir.path()).await;
+            assert!(reaches(&container, "192.0.2.2"), "all know each other's hardware addresses");
+            let server = lab::on(&container, || UdpSocket::bind((ADDRESS, 7000)).unwrap());
+            let forger = lab::on(&outside, || UdpSocket::bind("10.64.0.7:0").unwrap());
+            forger.send_to(b"forged", (ADDRESS, 7000)).unwrap();
+            UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"node's", (ADDRESS, 7000)).unwrap();
+            let mut first = [0; 6];
+            server.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+            server.recv(&mut first).unwrap();
+            assert_eq!(&first, b"node's", "{kind}");
+            engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });
     }

@@ -15,7 +15,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 10] = [
+const TESTS: [(&str, fn()); 11] = [
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
@@ -28,6 +28,7 @@ const TESTS: [(&str, fn()); 10] = [
         "flooded::who_asks_without_end_keeps_nobody_waiting",
         flooded::who_asks_without_end_keeps_nobody_waiting,
     ),
+    ("guarded::no_neighbour_sends_as_a_container", guarded::no_neighbour_sends_as_a_container),
     (
         "guarded::strangers_get_no_further_than_before",
         guarded::strangers_get_no_further_than_before,

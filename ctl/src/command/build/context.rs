@@ -187,16 +187,8 @@ impl Script {
         // Nobody has named what is beside it, wherever that is.
         let beside = Shared::of(&[Path::new(".").join(split(path).0)]);
         Self::open(path, name, |wanted| {
-            let entrance = match context.entrance(wanted) {
-                Ok(None) if wanted != path => beside.entrance(wanted),
-                found => found,
-            };
-            let opened = entrance.and_then(|entrance| match entrance {
-                None => fs::File::open(wanted),
-                Some(within) => {
-                    within.regular()?.ok_or_else(|| io::Error::other("it is no regular file"))
-                }
-            });
+            let is_beside = wanted != path && matches!(context.entrance(wanted), Ok(None));
+            let opened = if is_beside { beside.open(wanted) } else { context.open(wanted) };
             opened.map_err(|error| match leads_out(&error) {
                 true => io::Error::other("a link leads out of the context; name the file itself"),
                 false => error,
@@ -350,6 +342,10 @@ mod tests {
         // Links inside are the folder's business, and a path elsewhere that of whoever names it.
         link(Path::new("own"), "other");
         assert_eq!(of(Some("other")).unwrap().text.as_deref(), Some("own"));
+        fs::create_dir(folder.path().join("sub")).unwrap();
+        for (context, file) in [("sub/..", "other"), ("sub", "../other")] {
+            Script::of(&folder.path().join(context), Some(Path::new(file))).unwrap();
+        }
         assert_eq!(of(secret.to_str()).unwrap().text.as_deref(), Some("secret"));
     }
 

@@ -15,8 +15,9 @@ use shoal_proto::v1::{BuildDone, BuildSpec, Platform, Ulimit};
 use shoal_proto::{ByteSize, image_name};
 
 use super::context::{Archive, Contexts, Held, Piped, Script, Source, is_address, limited, piped};
-use super::export::{Export, Target, check_place};
+use super::export::{Export, Target};
 use super::moot::Moot;
+use super::place::check_place;
 use super::progress::Style;
 use super::run::{Job, Outcome, build};
 use super::secret::{self, Named};
@@ -173,13 +174,15 @@ impl Options {
             Target::File(path) | Target::Folder(path) => Some(path),
             Target::Nowhere | Target::Stdout => None,
         });
-        for path in outputs.chain(&self.iidfile).chain(&self.metadata_file) {
+        let results = outputs.chain(&self.iidfile).chain(&self.metadata_file).map(PathBuf::as_path);
+        for path in results.chain(self.secret.iter().filter_map(Named::file)) {
             check_place(Path::new(context), path)?;
         }
         for text in &self.build_context {
             let Some((name, source)) = text.split_once('=') else {
                 bail!("--build-context {text}: want NAME=FOLDER, or an address behind it");
             };
+            check_place(Path::new(context), Path::new(source))?;
             contexts.insert(name.to_owned(), Source::parse(source)?);
         }
         let args: BTreeMap<String, String> = build_args(&self.build_arg)?;

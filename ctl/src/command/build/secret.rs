@@ -59,16 +59,25 @@ pub(super) fn parse(text: &str) -> Result<Named, String> {
 }
 
 impl Named {
+    /// The file that it may be read from.
+    pub(super) fn file(&self) -> Option<&Path> {
+        match &self.source {
+            Where::File(path) => Some(Path::new(path)),
+            Where::Either if env::var_os(&self.id).is_none() => Some(Path::new(&self.id)),
+            Where::Either | Where::Variable(_) => None,
+        }
+    }
+
     pub(super) fn read(&self) -> anyhow::Result<BuildSecret> {
         let id = &self.id;
         let data = match &self.source {
-            Where::File(path) => data(id, path)?,
+            Where::File(path) => data(id, path, fs::File::open(path))?,
             Where::Variable(name) => env::var_os(name)
                 .map(|value| value.as_bytes().to_vec())
                 .ok_or_else(|| anyhow!("secret {id}: the variable {name} is not set"))?,
             Where::Either => match env::var_os(id) {
                 Some(value) => value.as_bytes().to_vec(),
-                None => data(id, id)?,
+                None => data(id, id, fs::File::open(id))?,
             },
         };
         Ok(BuildSecret { id: id.clone(), data })
@@ -76,10 +85,13 @@ impl Named {
 }
 
 /// What a file has for the secret of that name.
-pub(in crate::command) fn data(id: &str, path: &str) -> anyhow::Result<Vec<u8>> {
+pub(in crate::command) fn data(
+    id: &str,
+    path: &str,
+    file: std::io::Result<fs::File>,
+) -> anyhow::Result<Vec<u8>> {
     let mut data = Vec::new();
-    let file =
-        fs::File::open(path).and_then(|file| file.take(MOST as u64 + 1).read_to_end(&mut data));
+    let file = file.and_then(|file| file.take(MOST as u64 + 1).read_to_end(&mut data));
     file.with_context(|| format!("secret {id}: can't read {path}"))?;
     if data.len() > MOST {
         bail!("secret {id}: {path} is too large; {} KiB are the most", MOST >> 10);
@@ -124,9 +136,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret").display().to_string();
         fs::write(&path, vec![b'a'; MOST]).unwrap();
-        assert_eq!(data("a", &path).unwrap().len(), MOST);
+        assert_eq!(data("a", &path, fs::File::open(&path)).unwrap().len(), MOST);
         fs::write(&path, vec![b'a'; MOST + 1]).unwrap();
-        assert!(data("a", &path).unwrap_err().to_string().contains("500 KiB"));
+        assert!(
+            data("a", &path, fs::File::open(&path)).unwrap_err().to_string().contains("500 KiB")
+        );
         let lacks = parse("id=a,env=SHOAL_THAT_NOBODY_SETS").unwrap().read().unwrap_err();
         assert_eq!(lacks.to_string(), "secret a: the variable SHOAL_THAT_NOBODY_SETS is not set");
     }

@@ -7,7 +7,7 @@ mod tree;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::bail;
 use prost::Message;
@@ -20,6 +20,7 @@ use shoal_proto::v1::{
     StackSpec, TaskSpec,
 };
 
+use super::written::Written;
 use crate::client::Client;
 use crate::output;
 use tree::Obstacle;
@@ -77,13 +78,15 @@ pub(super) async fn settle(client: &mut Client, stack: &mut Stack) -> anyhow::Re
     let is_alone = info.nodes == 1;
     let (mut wrong, mut size) = (Vec::new(), 0);
     let mut staying: BTreeMap<usize, Vec<String>> = BTreeMap::new();
-    let written = written(stack);
+    let written = Written::of(stack);
     for path in &stack.paths {
         let Some(mount) = mount_of(&stack.spec, path) else { continue };
         let why = match &home {
             Some(_) if is_alone => {
                 let mount = mount.clone();
-                tell_content(&mut stack.spec, path, &mount);
+                if !written.has(&path.path) {
+                    tell_content(&mut stack.spec, path, &mount);
+                }
                 None
             }
             _ => match packed(Path::new(&path.path), mount, &written) {
@@ -139,31 +142,18 @@ pub(super) async fn settle(client: &mut Client, stack: &mut Stack) -> anyhow::Re
     Ok(())
 }
 
-/// The folders that services may write to, each with the service's name.
-pub(super) fn written(stack: &Stack) -> Vec<(PathBuf, String)> {
-    let folders = stack.paths.iter().filter(|path| {
-        let is_file = fs::metadata(&path.path).is_ok_and(|found| !found.is_dir());
-        !is_file && mount_of(&stack.spec, path).is_some_and(|mount| !mount.read_only)
-    });
-    let name = |path: &ProjectPath| Some(stack.spec.services.get(path.service)?.name.clone());
-    folders.filter_map(|path| Some((PathBuf::from(&path.path), name(path)?))).collect()
-}
-
 /// What is carried, and how the service is given it; or why it stays, in words that follow the path.
 fn packed(
     path: &Path,
     mount: &Mount,
-    written: &[(PathBuf, String)],
+    written: &Written,
 ) -> Result<(StackPayload, PayloadReference), String> {
     let found = fs::metadata(path).map_err(|_| "is made there".to_owned())?;
     if found.is_dir() && !mount.read_only {
         return Err("may be written to (with :ro it would go to all nodes)".to_owned());
     }
     // A copy would lack what is written to it, to a folder around it or to one in it.
-    let mut writers = written.iter();
-    if let Some((_, name)) =
-        writers.find(|(other, _)| path.starts_with(other) || other.starts_with(path))
-    {
+    if let Some(name) = written.by(path) {
         return Err(format!("may be written to by {name}"));
     }
     let tree = tree::read(path).map_err(|obstacle| match obstacle {
@@ -205,7 +195,9 @@ fn tell_content(spec: &mut StackSpec, path: &ProjectPath, mount: &Mount) {
     if !is_work {
         return;
     }
-    let Ok((payload, _)) = packed(Path::new(&path.path), mount, &[]) else { return };
+    let Ok((payload, _)) = packed(Path::new(&path.path), mount, &Written::default()) else {
+        return;
+    };
     let service = spec.services.get_mut(path.service).and_then(|service| service.spec.as_mut());
     let Some(service) = service else { return };
     let container = service.task.get_or_insert_default().container.get_or_insert_default();

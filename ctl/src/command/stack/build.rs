@@ -17,6 +17,7 @@ use shoal_proto::v1::{
 
 use super::files::Files;
 use super::push;
+use super::written::Written;
 use crate::client::Client;
 use crate::command::build::progress::Style;
 use crate::command::build::run::{self, Job, Outcome};
@@ -91,7 +92,7 @@ impl Build {
 
     pub(super) async fn run(self, client: &mut Client, stack: &Stack) -> anyhow::Result<ExitCode> {
         let builds = chosen(stack, &self.services, self.with_dependencies)?;
-        let mut jobs = job::all(&builds, |name| image_of(stack, name))?;
+        let mut jobs = job::all(&builds, &Written::of(stack), |name| image_of(stack, name))?;
         for job in &mut jobs {
             self.how.apply(job)?;
             job.spec.check = self.check;
@@ -184,7 +185,7 @@ pub(super) async fn before_deploy(
             builds.push(build);
         }
     }
-    let mut jobs = job::all(&builds, |name| image_of(stack, name))?;
+    let mut jobs = job::all(&builds, &Written::of(stack), |name| image_of(stack, name))?;
     if jobs.iter().any(|job| job.spec.platforms.len() > 1) {
         let nodes = client.control.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
         let used = nodes.into_iter().filter_map(|node| node.description?.platform);

@@ -101,8 +101,8 @@ impl Deploy {
         {
             bail!("{name} can't be a stack's name; did you mean -f {name}?");
         }
-        let (mut stack, written) = self.files.stack_and_folders(self.name.as_deref())?;
-        read_files(&mut stack, &written)?;
+        let mut stack = self.files.stack(self.name.as_deref())?;
+        read_files(&mut stack)?;
         Ok(stack)
     }
 
@@ -143,7 +143,8 @@ enum Others {
 
 /// Sets the data of the secrets and configs that are in files, and looks for what is to be mounted. All
 /// files that can't be used are told of at once.
-fn read_files(stack: &mut Stack, written: &Written) -> anyhow::Result<()> {
+fn read_files(stack: &mut Stack) -> anyhow::Result<()> {
+    let written = &Written::of(stack);
     let mut wrong = read_payloads(&stack.files, &mut stack.spec, written);
     wrong.extend(beside::missing(stack));
     if !wrong.is_empty() {
@@ -325,7 +326,7 @@ mod tests {
         let source = SourceFile::new("app.yml", text);
         let none = |_: &str| Err(std::io::ErrorKind::NotFound.into());
         let mut stack = shoal_compose::load_stack(vec![source], &options, &none).unwrap();
-        read_files(&mut stack, &super::Written::default()).map_err(|error| error.to_string())?;
+        read_files(&mut stack).map_err(|error| error.to_string())?;
         Ok(stack.spec)
     }
 

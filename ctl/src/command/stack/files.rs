@@ -111,11 +111,6 @@ impl Opened {
 impl Files {
     /// What the cluster is asked for by them. Warnings go to standard error.
     pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Stack> {
-        Ok(self.stack_and_folders(name)?.0)
-    }
-
-    /// The same, with the folders that its services write to.
-    pub(super) fn stack_and_folders(&self, name: Option<&str>) -> anyhow::Result<(Stack, Written)> {
         let opened = self.open()?;
         let options = opened.options(name);
         let read = RefCell::new(Vec::new());
@@ -129,13 +124,13 @@ impl Files {
         };
         let mut stack = load(&Written::default())?;
         // Which they are is known only now.
-        let written = Written::of(&stack, &opened.sources);
+        let written = Written::of(&stack);
         if read.take().iter().any(|path| written.has(path)) {
             stack = load(&written)?;
         }
         opened.warn(&stack.warnings);
         stack.spec.source = opened.source()?;
-        Ok((stack, written))
+        Ok(stack)
     }
 
     pub(crate) fn open(&self) -> anyhow::Result<Opened> {

@@ -5,44 +5,75 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use shoal_compose::{SourceFile, Stack};
-use shoal_files::shared::{Shared, leads_out};
-
-use super::beside;
+use shoal_compose::Stack;
+use shoal_files::shared::{Shared, is_hosts_own, is_within, leads_out};
 
 /// Those folders.
 #[derive(Debug, Default)]
-pub(super) struct Written(Shared);
+pub(super) struct Written {
+    /// Each with a service that does.
+    folders: Vec<(String, String)>,
+    /// Without those that have the compose file: who can write that asks for what he likes.
+    watched: Shared,
+}
 
 impl Written {
-    /// Without those that have one of the compose files: who can write that asks for what he likes.
-    pub(super) fn of(stack: &Stack, files: &[SourceFile]) -> Self {
-        let has_compose_file = |folder: &Path| {
-            let shared = Shared::of(&[folder]);
-            files.iter().any(|file| matches!(shared.entrance(Path::new(&file.path)), Ok(Some(_))))
-        };
-        let folders = beside::written(stack).into_iter().map(|(folder, _)| folder);
-        Self(Shared::of(&folders.filter(|folder| !has_compose_file(folder)).collect::<Vec<_>>()))
-    }
-
-    /// Whether the path leads through one.
-    pub(super) fn has(&self, path: &str) -> bool {
-        !matches!(self.0.entrance(Path::new(path)), Ok(None))
-    }
-
-    /// A file to read, by no link that leads out of one.
-    pub(super) fn open(&self, path: &str) -> io::Result<File> {
-        let opened = self.0.entrance(Path::new(path)).and_then(|entrance| match entrance {
-            None => File::open(path),
-            Some(within) => {
-                within.regular()?.ok_or_else(|| io::Error::other("it is no regular file"))
-            }
+    pub(super) fn of(stack: &Stack) -> Self {
+        let mut folders = stack.written_paths();
+        folders.retain(|(path, _)| {
+            let is_file = std::fs::metadata(path).is_ok_and(|found| !found.is_dir());
+            !is_file && !is_hosts_own(Path::new(path))
         });
-        opened.map_err(|error| match leads_out(&error) {
+        let file = Some(stack.first_file()).filter(|file| *file != "-").map(Path::new);
+        let paths = folders.iter().map(|(path, _)| Path::new(path));
+        let watched = paths.filter(|path| !file.is_some_and(|file| is_within(file, path)));
+        Self { watched: Shared::of(&watched.collect::<Vec<_>>()), folders }
+    }
+
+    /// A service that writes to what is at the path, to a folder around it or to one in it.
+    pub(super) fn by(&self, path: &Path) -> Option<&str> {
+        // By its name where it is yet to be made.
+        let is_in =
+            |inner: &Path, outer: &Path| inner.starts_with(outer) || is_within(inner, outer);
+        let mut folders = self.folders.iter().map(|(folder, service)| (Path::new(folder), service));
+        let found = folders.find(|(folder, _)| is_in(path, folder) || is_in(folder, path));
+        found.map(|(_, service)| service.as_str())
+    }
+
+    /// Whether a link on its way may be a container's.
+    pub(super) fn has(&self, path: &str) -> bool {
+        !matches!(self.watched.entrance(Path::new(path)), Ok(None))
+    }
+
+    /// A file to read, by no such link that leads out of its folder.
+    pub(super) fn open(&self, path: &str) -> io::Result<File> {
+        self.watched.open(Path::new(path)).map_err(|error| match leads_out(&error) {
             true => io::Error::other(
                 "a link leads out of a folder that a service writes to; if it is yours, name what it leads to",
             ),
             false => error,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_folder_is_written_to_by_whatever_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        std::fs::create_dir_all(at("srv/data")).unwrap();
+        symlink("srv", at("current")).unwrap();
+        symlink("/etc", at("srv/data/conf")).unwrap();
+        let folders = vec![(at("srv/data").display().to_string(), "db".to_owned())];
+        let written = Written { folders, ..Written::default() };
+        for path in ["current", "current/data", "current/data/conf"] {
+            assert_eq!(written.by(&at(path)), Some("db"), "{path}");
+        }
+        assert_eq!(written.by(&at("current/other")), None);
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_proto::v1::TaskState;
+use shoal_proto::v1::{Health, TaskState};
 
 use crate::store::{Predecessor, Task};
 
@@ -24,10 +24,19 @@ pub(super) fn holders<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
     holders
 }
 
-/// The same in the order in which a task of that spec wants them: after a crash it goes on where it was.
+/// The same in the order in which a task of that spec wants them: first what its spec has had, so that it goes on where it
+/// was after a crash or a rollback; then what is in use. Who starts beside that gets no older files in its place.
 pub(super) fn wanted_by<'a>(tasks: &[&'a Arc<Task>], spec_version: u64) -> Vec<&'a Arc<Task>> {
+    let has_had = |holder: &Task| {
+        let mut own = tasks.iter().filter(|task| task.spec_version == spec_version);
+        own.any(|task| task.had_container() && task.status.lineage == holder.status.lineage)
+    };
+    let serves = |holder: &Task| holder.is_live() && holder.state() == TaskState::Running;
     let mut holders = holders(tasks);
-    holders.sort_by_key(|holder| holder.spec_version != spec_version);
+    holders.sort_by_key(|holder| (!has_had(holder), !serves(holder)));
+    if holders.first().is_some_and(|first| serves(first)) {
+        holders.truncate(1);
+    }
     holders
 }
 
@@ -88,6 +97,18 @@ pub(super) fn passed_by<'a>(
     others
 }
 
+/// The same of a slot that gets no task for the time being, when an update is over: nothing else would end the trial.
+pub(super) fn passed_by_last<'a>(tasks: &[&'a Arc<Task>], spec_version: u64) -> Vec<&'a Arc<Task>> {
+    let has_come_up = |task: &Task| {
+        matches!(task.state(), TaskState::Running | TaskState::Shutdown | TaskState::Complete)
+            && task.status.health() != Health::Starting
+    };
+    let last = tasks.iter().rfind(|task| task.had_container() && task.spec_version == spec_version);
+    last.filter(|last| has_come_up(last))
+        .map(|last| passed_by(last, tasks, true))
+        .unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use TaskState::{Failed, Rejected, Running, Shutdown, Starting};
@@ -138,6 +159,14 @@ mod tests {
         assert_eq!(before(2, &tried), [2, 1]);
         assert_eq!(before(3, &tried), [1, 2]);
         assert_eq!(before(1, &[(1, 1, Shutdown), (1, 2, Failed)]), [1, 2], "it has never run");
+    }
+
+    #[test]
+    fn a_further_update_goes_on_from_what_serves_and_a_rollback_from_what_its_spec_has_had() {
+        let serving = [(1, 1, Shutdown), (2, 2, Running)];
+        assert_eq!(before(3, &serving), [2]);
+        assert_eq!(before(1, &serving), [1, 2]);
+        assert_eq!(before(2, &[(1, 1, Shutdown), (2, 2, Shutdown), (3, 2, Failed)]), [3, 1]);
     }
 
     #[test]

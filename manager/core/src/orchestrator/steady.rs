@@ -37,11 +37,15 @@ pub(super) fn reconcile(
         _ => global::wanted(store, service, &slots),
     };
     let mut fences_fall = None;
+    let mut resting = wanted.asleep.clone();
     for (slot, tasks) in &mut slots {
         let is_wanted = wanted.slots.contains_key(slot)
             || wanted.asleep.contains(slot)
             || is_done_there(store, service, tasks);
         let is_dormant = !is_wanted && global::put_by(store, service, tasks, context, changes);
+        if is_dormant && tasks.iter().all(|task| task.dormant) {
+            resting.insert(*slot);
+        }
         let is_wanted = is_wanted || is_dormant;
         if !is_wanted {
             for task in tasks.iter() {
@@ -59,6 +63,9 @@ pub(super) fn reconcile(
     // It has another spec now: the next pass is about that.
     let Plan { mut budget, start_first, is_proven, is_updated, mut wake_at } = plan?;
     wake_at = earliest(wake_at, fences_fall);
+    for tasks in resting.iter().filter_map(|slot| slots.get(slot)).filter(|_| is_updated) {
+        spend(&files::passed_by_last(tasks, service.spec_version), context, changes);
+    }
     let unmet = dependency::unmet(store, service);
     let spec = service.task_spec();
     let pass = Pass {
@@ -186,6 +193,12 @@ impl SlotPass<'_> {
         task.desired == TaskState::Ready && task.state() < TaskState::Ready
     }
 
+    /// It starts first and does not run yet; nor is it about to take the files that a stand-in would want.
+    fn is_on_its_way(&self, task: &Task) -> bool {
+        let is_starting = task.state() == TaskState::Starting && task.had_container();
+        self.pass.start_first && (task.state() < TaskState::Ready || is_starting)
+    }
+
     /// What ran of an older spec and was lost, or has to leave its node, before a task of the newest has run well, which
     /// none may ever do: its like takes its place, while `current` goes on getting ready.
     fn fallen(&self, current: Option<&Arc<Task>>) -> Option<&Arc<Task>> {
@@ -195,7 +208,7 @@ impl SlotPass<'_> {
             self.tasks.iter().copied().filter(|task| task.desired <= TaskState::Running);
         let last = wanted.rfind(is_older)?;
         let has_begun = match current {
-            Some(current) => self.is_held(current),
+            Some(current) => self.is_held(current) || self.is_on_its_way(current),
             None => self.tasks.iter().any(|task| self.is_of_update(task)),
         };
         let is_lost = match last.state().is_terminal() {

@@ -31,6 +31,8 @@ const PIECE: usize = 256 << 10;
 #[derive(Debug)]
 pub(in crate::command) struct Unpack {
     folder: PathBuf,
+    /// It was made for this.
+    is_new: bool,
     /// What all entries begin with; none: they are a folder's contents.
     asked: Option<OsString>,
     /// Its name here.
@@ -68,14 +70,16 @@ impl Place {
             .join(&self.name)
     }
 
-    fn make_folder(&self, entry: &Entry, keep_all: bool) -> io::Result<()> {
-        // Empty: the folder whose contents these are.
-        let is_new = self.name.is_empty()
-            || match mkdirat(&self.folder, &self.name, Mode::RWXU) {
+    /// Without a name it is the folder whose contents these are, and `is_top_new` says whether that was made for them.
+    fn make_folder(&self, entry: &Entry, keep_all: bool, is_top_new: bool) -> io::Result<()> {
+        let is_new = match self.name.is_empty() {
+            true => is_top_new,
+            false => match mkdirat(&self.folder, &self.name, Mode::RWXU) {
                 Ok(()) => true,
                 Err(Errno::EXIST) => false,
                 Err(error) => return Err(error.into()),
-            };
+            },
+        };
         let made = self.folder.plain(Path::new(&self.name))?;
         if keep_all {
             let (uid, gid) = owner(entry);
@@ -171,6 +175,7 @@ impl Unpack {
         if target.is_dir() {
             let name = asked.clone().unwrap_or_default();
             return Ok(Self {
+                is_new: false,
                 folder: target.to_owned(),
                 asked,
                 name,
@@ -189,6 +194,7 @@ impl Unpack {
             fs::create_dir(target).with_context(|| format!("can't make {}", target.display()))?;
             let name = OsString::new();
             return Ok(Self {
+                is_new: true,
                 folder: target.to_owned(),
                 asked,
                 name,
@@ -210,7 +216,15 @@ impl Unpack {
             bail!("there is no folder {}", parent.display());
         }
         let name = place.file_name().unwrap_or_default().to_owned();
-        Ok(Self { folder: parent.to_owned(), asked, name, is_named: true, special, keep_all })
+        Ok(Self {
+            is_new: false,
+            folder: parent.to_owned(),
+            asked,
+            name,
+            is_named: true,
+            special,
+            keep_all,
+        })
     }
 
     /// `hint`: before what is told of what can't be as it was.
@@ -239,7 +253,7 @@ impl Unpack {
             let place = self.place(&top, &within)?;
             let is_named = self.is_named && within == Path::new(&self.name);
             let made = match entry.kind {
-                Kind::Directory => place.make_folder(&entry, self.keep_all),
+                Kind::Directory => place.make_folder(&entry, self.keep_all, self.is_new),
                 Kind::Symlink if is_named => {
                     bail!(
                         "it is a link in the container: copy what it leads to with -L, or the link into a folder"
@@ -498,6 +512,11 @@ mod tests {
         let entries = ["app", "app/new"].map(|name| (name, EntryType::Directory, 0o777, ""));
         unpack("/app", home.path(), &archive(&entries)).unwrap();
         assert_eq!(["app", "app/new"].map(mode), [0o700, 0o777]);
+        for target in ["app", "made"] {
+            let root = archive(&[(".", EntryType::Directory, 0o777, "")]);
+            unpack("/", &home.path().join(target), &root).unwrap();
+        }
+        assert_eq!(["app", "made"].map(mode), [0o700, 0o777]);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use crate::command::build::context::{Contexts, Held, Script, Source, is_address}
 use crate::command::build::options::{caches, epoch};
 use crate::command::build::run::Job;
 use crate::command::build::secret;
+use crate::command::stack::written::Written;
 
 /// One for each image: services that say the same of one have it together. `image`: what another service of the
 /// file runs, which is not built now.
@@ -20,6 +21,7 @@ use crate::command::build::secret;
 /// Folders or files that can't be read.
 pub(super) fn all(
     builds: &[&ServiceBuild],
+    written: &Written,
     image: impl Fn(&str) -> Option<String>,
 ) -> anyhow::Result<Vec<Job>> {
     let mut different: Vec<&ServiceBuild> = Vec::new();
@@ -30,7 +32,7 @@ pub(super) fn all(
     }
     let (mut jobs, mut wrong) = (Vec::new(), Vec::new());
     for build in &different {
-        match job(build) {
+        match job(build, written) {
             Ok(job) => jobs.push(job),
             Err(error) => wrong.push(build.diagnostic(format!("{error:#}")).to_string()),
         }
@@ -70,7 +72,7 @@ fn is_same(one: &ServiceBuild, other: &ServiceBuild) -> bool {
     parts(one) == parts(other)
 }
 
-fn job(build: &ServiceBuild) -> anyhow::Result<Job> {
+fn job(build: &ServiceBuild, written: &Written) -> anyhow::Result<Job> {
     let (script, main) = open(build)?;
     let mut contexts = Contexts::from([(String::new(), main)]);
     for (name, context) in &build.additional_contexts {
@@ -80,7 +82,10 @@ fn job(build: &ServiceBuild) -> anyhow::Result<Job> {
     }
     let mut secrets = build.spec.secrets.clone();
     for (id, path) in &build.secret_files {
-        secrets.push(BuildSecret { id: id.clone(), data: secret::data(id, path)? });
+        secrets.push(BuildSecret {
+            id: id.clone(),
+            data: secret::data(id, path, written.open(path))?,
+        });
     }
     let ssh = build.ssh.iter().map(|(id, socket)| secret::ssh(id, socket));
     let spec = BuildSpec {

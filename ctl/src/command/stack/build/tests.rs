@@ -61,7 +61,7 @@ fn an_image_is_built_once_and_all_who_run_it_have_its_digest() {
     folders(folder.path());
     let mut stack = stack(folder.path(), FILE);
     let builds = chosen(&stack, &[], false).unwrap();
-    let jobs = job::all(&builds, |_| None).unwrap();
+    let jobs = job::all(&builds, &super::Written::default(), |_| None).unwrap();
     let names: Vec<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
     assert_eq!(names, ["web", "base", "worker"]);
     assert_eq!(jobs[0].needs, BTreeMap::from([("base".to_owned(), 1)]));
@@ -89,7 +89,10 @@ fn all_that_is_missing_is_told_with_its_line() {
     fs::remove_dir_all(folder.path().join("web")).unwrap();
     fs::remove_file(folder.path().join("worker/Dockerfile")).unwrap();
     let stack = stack(folder.path(), FILE);
-    let error = job::all(&chosen(&stack, &[], false).unwrap(), |_| None).unwrap_err().to_string();
+    let error =
+        job::all(&chosen(&stack, &[], false).unwrap(), &super::Written::default(), |_| None)
+            .unwrap_err()
+            .to_string();
     for words in [
         "compose.yml:4:12: services.web.build: can't read the folder",
         "services.worker.build: there is no Dockerfile in",
@@ -136,7 +139,8 @@ fn a_file_gives_its_builds_no_rights_on_the_host_by_itself() {
     let stack = stack(folder.path(), text);
     let rights = |line: &[&str]| {
         let builds = chosen(&stack, &[], false).unwrap();
-        let mut jobs = job::all(&builds, |name| image_of(&stack, name)).unwrap();
+        let mut jobs =
+            job::all(&builds, &super::Written::default(), |name| image_of(&stack, name)).unwrap();
         Line::try_parse_from(line).ok().unwrap().build.how.apply(&mut jobs[0]).unwrap();
         jobs.swap_remove(0).spec.entitlements
     };

@@ -1,15 +1,15 @@
 //! Services with a task on each node.
 
-use shoal_proto::NodeId;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     GlobalMode, NodeAvailability, NodeState, Placement, RestartCondition, RestartPolicy,
-    ServiceCounts, ServiceMode, TaskState, UpdateState,
+    ServiceCounts, ServiceMode, TaskState, TaskStatus, UpdateState,
 };
+use shoal_proto::{NodeId, TaskId};
 
 use super::{WEB, newest, picture, reconcile};
 use crate::orchestrator::counts;
-use crate::store::{Change, Node, Service, Task};
+use crate::store::{Change, Meta, Node, Service, Task};
 use crate::testing::{Cluster, node, placed, service, spec_of, task_spec_of};
 
 /// Service web on nodes 1 to 3; all run.
@@ -104,6 +104,28 @@ fn a_node_that_is_back_from_a_drain_runs_the_newest_spec_with_the_files_that_it_
     let next = cluster.store.task(newest(&cluster, "web.2")).unwrap();
     assert_eq!((next.spec_version, next.predecessors[0].task), (2, first.id));
     assert_eq!(cluster.store.service(WEB).unwrap().update.state(), UpdateState::None);
+}
+
+#[test]
+fn older_files_are_spent_on_a_paused_node_too_when_an_update_is_over() {
+    let mut cluster = everywhere();
+    change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Pause));
+    let new = (**cluster.store.task(newest(&cluster, "web.2")).unwrap()).clone();
+    let id = TaskId::from_bits(99);
+    cluster.put(Task {
+        id,
+        spec_version: 0,
+        desired: TaskState::Shutdown,
+        meta: Meta::default(),
+        ..new.clone()
+    });
+    for (task, lineage, state) in [(id, 1, TaskState::Shutdown), (new.id, 2, TaskState::Running)] {
+        let (container_id, state) = (task.to_string(), state.into());
+        let status = TaskStatus { container_id, lineage, state, ..TaskStatus::default() };
+        cluster.apply(vec![Change::Report { task, status }]);
+    }
+    reconcile(&mut cluster);
+    assert!(cluster.task(99).spent);
 }
 
 #[test]

@@ -377,8 +377,11 @@ impl Script {
 
 #[test]
 fn what_ran_is_replaced_by_its_like_until_the_new_spec_has_run_well() {
-    for action in [UpdateFailureAction::Pause, UpdateFailureAction::Continue] {
-        let mut script = Script::new(1, UpdateConfig { failure_action: action.into(), ..config() });
+    use UpdateFailureAction::{Continue, Pause};
+    use UpdateOrder::{StartFirst, StopFirst};
+    for (action, order) in [(Pause, StopFirst), (Continue, StopFirst), (Pause, StartFirst)] {
+        let (failure_action, order) = (action.into(), order.into());
+        let mut script = Script::new(1, UpdateConfig { failure_action, order, ..config() });
         // No node finds its image.
         script.deploy("ap:2");
         for _ in 0..3 {
