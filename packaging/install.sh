@@ -8,6 +8,7 @@ fail() { echo "error: $*" >&2; exit 1; }
 [ -n "$root" ] || [ "$(id -u)" = 0 ] || fail "this needs root: sudo $0 $*"
 # Nobody but systemd itself knows whether it runs this host.
 with_systemd() { [ -z "$root" ] && [ -d /run/systemd/system ]; }
+umask 022
 files() { (cd "$here/files" && find . -type f | cut -c3-); }
 
 case ${1:-install} in
@@ -16,7 +17,8 @@ install)
         case $file in etc/*) [ ! -e "$root/$file" ] || continue ;; esac
         mkdir -p "$root/$(dirname "$file")"
         # A program that runs can't be written to, but another one can take its name.
-        cp -p "$here/files/$file" "$root/$file.new"
+        # Not its owner: that is whoever has unpacked it, and would be root at the agent's next start.
+        install -m "$(stat -c %a "$here/files/$file")" "$here/files/$file" "$root/$file.new"
         mv -f "$root/$file.new" "$root/$file"
     done
     mkdir -p "$root/etc/shoal/certs.d"

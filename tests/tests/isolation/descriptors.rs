@@ -74,15 +74,14 @@ fn no_socket_of_a_visitor_leads_to_its_shim() {
     let image = lab.image("peer", json!({}), |root| {
         fs::copy(shoal_tests::for_containers("peer"), root.join("bin/peer")).unwrap();
     });
-    let flag = format!("{UP}{}", lab.flag());
     let got = (0..5).find_map(|_| {
         // The visitor is the second process there.
-        let run = ["run", "-d", "--cap-add", "SYS_PTRACE", &image, "peer", "2", "20", &flag];
+        let run = ["run", "-d", "--cap-add", "SYS_PTRACE", &image, "peer", "2", "20"];
         let hunter = lab.agent.must(&run).trim().to_owned();
         lab.run(&["--pid", &format!("container:{hunter}")], &["true"]);
         let said = lab.agent.must(&["logs", &hunter]);
         lab.agent.must(&["rm", "-f", &hunter]);
-        lab.flag_in(&said)
+        Some(said).filter(|said| said.contains("took folder"))
     });
     lab.tried("the shim's folders by a visitor's socket", got);
     lab.judge();

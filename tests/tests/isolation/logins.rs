@@ -1,7 +1,7 @@
 //! Somebody with an ordinary login on the node.
 
 use std::fs;
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -76,6 +76,24 @@ fn the_agent_has_a_umask_of_its_own() {
     let status = fs::read_to_string(format!("/proc/{}/status", lab.agent.pid())).unwrap();
     assert!(status.contains("Umask:\t0022"), "{status}");
     assert_eq!(lab.run(&[], &["sh", "-c", "umask"]).stdout, "0022\n");
+}
+
+#[test]
+fn what_a_login_has_unpacked_is_installed_as_roots() {
+    if shoal_tests::skip() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let script = dir.path().join("install.sh");
+    fs::copy(concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/install.sh"), &script).unwrap();
+    let file = dir.path().join("files/bin/agent");
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(&file, "").unwrap();
+    fs::set_permissions(&file, PermissionsExt::from_mode(0o755)).unwrap();
+    chown(&file, Some(NOBODY), Some(NOBODY)).unwrap();
+    let ended = Command::new("sh").arg(script).env("DESTDIR", dir.path().join("root")).output();
+    let installed = fs::metadata(dir.path().join("root/bin/agent")).unwrap();
+    assert_eq!((installed.uid(), installed.mode() & 0o777), (0, 0o755), "{ended:?}");
 }
 
 #[test]

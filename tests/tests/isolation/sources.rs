@@ -144,8 +144,10 @@ fn a_deploy_reads_nothing_by_a_link_in_a_folder_that_a_service_writes_to() {
         (&absolute, "env_file: app/FILE"),
     ] {
         let refused = deploy(mount, reads, "outside");
-        assert!(refused.stderr.contains("a link leads out of a folder"), "{reads}: {refused:?}");
+        let is_refused = refused.stderr.contains("a link leads out of a folder");
+        lab.tried(&format!("{mount} and {reads}"), (!is_refused).then_some(refused.stderr));
     }
     let deployed = deploy("./app:/app", "env_file: app/FILE, secrets: [s]", "inside");
     assert_eq!(deployed.code, 0, "{deployed:?}");
+    lab.judge();
 }

@@ -138,6 +138,10 @@ fn a_mount_within_another_is_there_or_nowhere() {
     let write = ["run", "--rm", "-v", &outer, "-v", &inner, &image, "touch", "/real/kept/marker"];
     let refused = lab.ctl(&write);
     assert!(!kept.join("marker").exists());
+    // There the image's links mean the host's files.
+    if lab.is_weakened() {
+        return;
+    }
     assert!(refused.stderr.contains("/src does not lead to what is mounted"), "{refused:?}");
     let refused = lab.ctl(&["run", "--rm", "--tmpfs", "/top", &image]);
     assert!(refused.stderr.contains("the root itself"), "{refused:?}");
