@@ -38,7 +38,7 @@ use crate::init::nesting::Nesting;
 use crate::layer::{self, Mounted};
 use crate::plan::Rootfs;
 use crate::root::Root;
-use crate::sys;
+use crate::{shim, sys};
 
 /// `argv[0]` of such a process.
 const NAME: &str = "shoal-files";
@@ -87,6 +87,8 @@ pub(crate) enum Files {
         pid: libc::pid_t,
         /// Its mount namespace: the number may come to mean another process.
         namespace: u64,
+        /// Its root, without what is mounted in it.
+        bare_root: PathBuf,
     },
     /// Mounted at the folder, where nobody else sees it.
     Stopped(StoppedFiles, PathBuf),
@@ -94,9 +96,10 @@ pub(crate) enum Files {
 
 impl Files {
     /// Those of a container that runs; none when the process has ended.
-    pub(crate) fn of(pid: u32) -> Option<Self> {
+    pub(crate) fn of(pid: u32, dir: &Path) -> Option<Self> {
         let pid = pid as libc::pid_t;
-        Some(Self::Running { pid, namespace: mount_namespace(pid).ok()? })
+        let bare_root = dir.join(shim::BARE_ROOT);
+        Some(Self::Running { pid, namespace: mount_namespace(pid).ok()?, bare_root })
     }
 }
 
@@ -212,13 +215,17 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
     sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(words)?;
     // Until this process ends, whatever becomes of the agent.
     std::mem::forget(layer::share(layer).map_err(words)?);
+    let mut kept = None;
     let mut user = None;
     match files {
-        Files::Running { pid, namespace } => {
+        Files::Running { pid, namespace, bare_root } => {
+            // Before it is seen that the container is the same: then so is its shim.
+            let opened = bare.then(|| fs::File::open(bare_root));
             let handle = sys::Process::find(*pid).map_err(words)?;
             if mount_namespace(*pid).ok() != Some(*namespace) {
                 return Err("it has just ended; try again".to_owned());
             }
+            kept = opened.transpose().map_err(words)?;
             let link = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/user")).ok();
             let has_own_users = link(&pid.to_string()) != link("self");
             setns(&handle, CloneFlags::CLONE_NEWNS).map_err(say)?;
@@ -236,10 +243,11 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS).map_err(say)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).map_err(say)?;
-    let tree = match bare {
-        true => sys::clone_mount(Path::new("."), false).map_err(words)?,
+    let tree = match (kept, bare) {
+        (Some(kept), _) => kept.into(),
+        (None, true) => sys::clone_mount(Path::new("."), false).map_err(words)?,
         // What is mounted nowhere has no way up: a link with more `..` than folders would lead nowhere.
-        false => fs::File::open(".").map_err(words)?.into(),
+        (None, false) => fs::File::open(".").map_err(words)?.into(),
     };
     sys::restrict_mount(tree.as_fd(), MsFlags::MS_NODEV, true).map_err(words)?;
     nix::unistd::fchdir(tree.as_fd()).map_err(say)?;

@@ -25,18 +25,21 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::plan::Plan;
 use crate::root::Root;
-use crate::shim::Settings;
 use crate::shim::user_namespace::UserNamespace;
+use crate::shim::{Settings, mount_lock};
 use crate::sys::{self, Successor};
 use process::{Crossing, ExecFailure, NOT_EXECUTABLE, Prepared};
 use terminal::Terminal;
 
 /// The shim's end of the container's terminal comes with it.
 pub(crate) const TERMINAL: u8 = b'T';
+/// The container's root comes with it, without what is mounted in it.
+pub(crate) const ROOT: u8 = b'/';
 /// Set-up is done; the shim answers with [`START`].
 pub(crate) const READY: u8 = b'R';
 /// An error follows: its text to the end.
@@ -158,6 +161,14 @@ fn prepare(
     };
     mounts::protect(&root, &plan)?;
     mounts::switch_root(&root)?;
+    hand_over_root(report).map_err(|error| format!("hand the root over: {error}"))?;
+    // In a user namespace they are locked below. Who may mount has the host, and may want to unmount.
+    if user.is_none() && !prepared.may_mount() {
+        let locked = mount_lock::lock(report).and_then(|()| Root::own());
+        let root = locked.map_err(|error| format!("lock the mounts: {error}"))?;
+        // Its /dev/null is of the mounts that it had, and has lost its name with them.
+        process::own_streams(&root, prepared.uid())?;
+    }
     if let Some(processes) = processes {
         setns(processes, CloneFlags::CLONE_NEWPID).map_err(say("enter the other pid namespace"))?;
     }
@@ -166,7 +177,14 @@ fn prepare(
         // Its mounts belong to it from here on: what the host's root has made is locked in place.
         unshare(CloneFlags::CLONE_NEWNS).map_err(say("make the mounts its own"))?;
     }
-    Ok((prepared, terminal))
+    Ok((prepared, terminal.map(terminal::by_its_name)))
+}
+
+/// Once they are locked, the root can't be had without what is mounted in it, which an export needs.
+fn hand_over_root(shim: &UnixStream) -> std::io::Result<()> {
+    let bare = sys::clone_mount(Path::new("/"), false)?;
+    sys::restrict_mount(bare.as_fd(), MsFlags::MS_NODEV, false)?;
+    sys::send_descriptor(shim, ROOT, bare.as_fd())
 }
 
 fn open_namespace(file: &Path) -> Result<File, String> {

@@ -268,7 +268,7 @@ impl Runtime {
         };
         let first = pid()?;
         // Still the same: what was looked at was its.
-        Files::of(first).filter(|_| pid() == Some(first))
+        Files::of(first, &self.dir(id)).filter(|_| pid() == Some(first))
     }
 
     /// Kills everything in the container: all that is in its cgroup, and its first process wherever that is,

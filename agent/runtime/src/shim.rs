@@ -7,6 +7,7 @@
 mod client;
 mod exec;
 mod keeper;
+pub(crate) mod mount_lock;
 mod relay;
 mod report;
 mod server;
@@ -15,7 +16,8 @@ pub(crate) mod user_namespace;
 
 use std::fs;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, IntoRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, IntoRawFd, OwnedFd};
+use std::os::unix::fs::symlink;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -37,6 +39,8 @@ pub(crate) use settings::{Settings, StreamSettings};
 
 /// `argv[0]` of a shim.
 pub(crate) const NAME: &str = "shoal-shim";
+/// A link in the container's folder, to its root without what is mounted in it; good while it runs.
+pub(crate) const BARE_ROOT: &str = "bare-root";
 /// For those who have the container's files mounted, and have been told to end.
 const LAYER_PATIENCE: Duration = Duration::from_secs(10);
 /// Bytes of the container's folder that `ps` shows beside the name.
@@ -112,6 +116,8 @@ struct Shim<'a> {
     waiting: Vec<UnixStream>,
     /// Of its lease, once it has one.
     keeper: Option<Keeper>,
+    /// For exports, which find it at [`BARE_ROOT`].
+    bare_root: Option<OwnedFd>,
     /// Nobody else mounts what the container writes to.
     _layer: Mounted,
 }
@@ -182,6 +188,7 @@ impl<'a> Shim<'a> {
             asking: Vec::new(),
             waiting: Vec::new(),
             keeper: None,
+            bare_root: None,
             _layer: layer,
         };
         match shim.finish_create() {
@@ -202,6 +209,16 @@ impl<'a> Shim<'a> {
             match sys::receive_descriptor(&self.report) {
                 Ok((Some(init::TERMINAL), Some(terminal))) => {
                     self.relay.set_terminal(terminal).map_err(|error| format!("{error}"))?;
+                }
+                Ok((Some(init::ROOT), Some(root))) => {
+                    let held = format!("/proc/{}/fd/{}", std::process::id(), root.as_raw_fd());
+                    symlink(held, self.settings.dir.join(BARE_ROOT))
+                        .map_err(|error| format!("keep the root: {error}"))?;
+                    self.bare_root = Some(root);
+                }
+                Ok((Some(mount_lock::LOCK), _)) => {
+                    mount_lock::answer(&self.report, self.init.as_fd())
+                        .map_err(|error| format!("lock the mounts: {error}"))?;
                 }
                 Ok((Some(init::READY), _)) => return Ok(()),
                 Ok((Some(_), _)) => {
@@ -293,7 +310,7 @@ impl<'a> Shim<'a> {
 
     /// Records the exit, tells who waits, and ends.
     fn finish(mut self, end: End) {
-        drop(self.keeper.take());
+        drop((self.keeper.take(), self.bare_root.take()));
         let exit = exit_status(end, oom_kills(&self.settings.oom_file) > 0);
         let record = exit.encode();
         // Read by agents that come later. Without space for it the exit code is lost to them, and

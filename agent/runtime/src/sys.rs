@@ -450,10 +450,7 @@ pub(crate) fn restrict_mount(
     let set = set_mount_attributes(mounted, depth, &attributes);
     match set {
         Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
-            let path = format!("/proc/self/fd/{}", mounted.as_raw_fd());
-            let flags = flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
-            let none = None::<&str>;
-            Ok(nix::mount::mount(none, path.as_str(), none, flags, none)?)
+            Err(io::Error::other("this takes Linux 5.12 or newer"))
         }
         other => other.map(drop),
     }

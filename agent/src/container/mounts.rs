@@ -249,6 +249,9 @@ pub(super) fn build(
     all: &[Mount],
 ) -> Result<Vec<OciMount>, String> {
     let sources = Sources::of(node, container, all, has_own_users(node, spec));
+    for device in &spec.devices {
+        sources.at(Path::new(&device.host_path)).map_err(|words| format!("device: {words}"))?;
+    }
     asked.iter().map(|mount| build_one(node, container, mount, &sources)).collect()
 }
 

@@ -55,16 +55,24 @@ impl<'a> Sources<'a> {
         let Some((_, path)) = self.paths.iter().find(|(one, _)| one.target == mount.target) else {
             return Ok(None);
         };
+        self.at(path).map(Some).map_err(|words| format!("bind mount: {words}"))
+    }
+
+    /// Any path of the host's that the container is given.
+    ///
+    /// # Errors
+    /// As [`Self::find`].
+    pub(super) fn at(&self, path: &Path) -> Result<Source, String> {
         let refuse = |folder: &str| {
             let path = path.display();
             format!(
-                "bind mount: by a link {path} leads out of {folder}, which the container can write to; if the link is \
+                "by a link {path} leads out of {folder}, which the container can write to; if the link is \
                  yours, name what it leads to"
             )
         };
         let entrance = self.writable.entrance(path).map_err(|_| refuse("a folder"))?;
         let Some(entrance) = entrance else {
-            return Ok(Some(Source::Apart(path.clone())));
+            return Ok(Source::Apart(path.to_owned()));
         };
         // The runtime sees to it. This is for the words.
         if entrance.open(OFlags::PATH, ResolveFlags::empty()).is_err_and(|error| leads_out(&error))
@@ -75,7 +83,7 @@ impl<'a> Sources<'a> {
             true => ResolveFlags::NO_SYMLINKS,
             false => ResolveFlags::empty(),
         };
-        Ok(Some(Source::Within(entrance, refused)))
+        Ok(Source::Within(entrance, refused))
     }
 
     /// Whether it is of a part of a volume that the container can write to by another mount too, which may be of the part

@@ -99,7 +99,7 @@ fn what_a_login_has_unpacked_is_installed_as_roots() {
 #[test]
 fn archives_of_images_and_containers_are_their_makers_alone() {
     let Some(lab) = Lab::open() else { return };
-    lab.agent.must(&["create", "--name", "box", &lab.plain()]);
+    lab.start("box", &["--userns", "remapped"], &["sleep", "1000"]);
     for (command, of) in [("export", "box"), ("save", &lab.plain())] {
         let archive = lab.on_host(command);
         lab.agent.must(&[command, "-o", &archive, of]);

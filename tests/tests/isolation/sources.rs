@@ -53,6 +53,11 @@ fn a_source_stays_within_a_writable_one_however_they_are_spelled() {
     ]);
     lab.tried("a volume made of a folder", touch(&["-v", &outer, "-v", "bound:/data"]));
 
+    symlink("/dev/zero", share.join("app/device")).unwrap();
+    let given =
+        lab.run(&["-v", &outer, "--device", &format!("{text}/app/device:/dev/x")], &["true"]);
+    lab.tried("a link in a device's place", (given.code == 0).then(|| "it has it".to_owned()));
+
     fs::create_dir(lab.host().join("below")).unwrap();
     put_link(lab.host().join("below"), share.join("app/deploy"));
     let parent = format!("{text}/app/deploy/..:/data");

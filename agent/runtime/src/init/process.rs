@@ -234,7 +234,7 @@ fn default_pending() -> std::io::Result<()> {
 /// Who the process runs as may open its own pipes anew, as by /dev/stdout. A /dev/null is the host's
 /// and gives way to the container's: by /proc/self/fd its rights could be changed for the whole host.
 /// A terminal is not its alone.
-fn own_streams(root: &Root, uid: u32) -> Result<(), String> {
+pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), String> {
     type Replace = fn(&OwnedFd) -> nix::Result<()>;
     let say = |error: nix::Error| format!("give the standard streams to user {uid}: {error}");
     let (input, output, errors) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
@@ -267,6 +267,11 @@ fn nothing(root: &Root) -> nix::Result<OwnedFd> {
 }
 
 impl Prepared {
+    /// Whether it, or what it starts, can have the right to.
+    pub(crate) fn may_mount(&self) -> bool {
+        self.capabilities & CapabilitySet::SYS_ADMIN.bits() != 0
+    }
+
     /// Whom it will run as.
     pub(crate) fn uid(&self) -> u32 {
         self.identity.uid

@@ -2,6 +2,8 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 
+use nix::sys::stat::{fstat, major, minor};
+
 use crate::root::Root;
 use crate::sys;
 
@@ -24,6 +26,18 @@ pub(crate) fn open(root: &Root, (columns, rows): (u16, u16)) -> Result<Terminal,
         sys::set_window_size(master.as_fd(), columns, rows).map_err(say)?;
     }
     Ok(Terminal { master, slave })
+}
+
+/// The same of the mounts that this process has by now: by one of a namespace that has ended it has no name (ttyname(3)).
+pub(crate) fn by_its_name(slave: OwnedFd) -> OwnedFd {
+    let reopen = || {
+        let own = fstat(&slave).ok()?;
+        let path = format!("/dev/pts/{}", minor(own.st_rdev));
+        let found =
+            Root::own().ok()?.open_device(&path, (major(own.st_rdev), minor(own.st_rdev))).ok()?;
+        (fstat(&found).ok()?.st_dev == own.st_dev).then_some(found)
+    };
+    reopen().unwrap_or(slave)
 }
 
 /// Makes it this process's standard streams.

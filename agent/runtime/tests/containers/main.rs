@@ -98,6 +98,7 @@ type Test = fn(&Fixture);
 const BUSYBOX: &str = "/bin/busybox";
 const TESTS: &[(&str, Test)] = &[
     ("a_container_is_alone", a_container_is_alone),
+    ("covers_outlive_their_container", covers_outlive_their_container),
     ("exit_codes_and_signals", exit_codes_and_signals),
     (
         "a_lease_that_is_not_renewed_ends_its_container",
@@ -265,6 +266,23 @@ fn a_container_is_alone(fixture: &Fixture) {
         assert_ne!(inside, outside, "{kind}");
     }
     assert_ne!(fs::read_link(created.netns.path()).unwrap(), own);
+}
+
+/// As another container has it that was sent it. Linux 6.1 takes mounts apart that are not locked; newer ones may not.
+fn covers_outlive_their_container(fixture: &Fixture) {
+    let request = fixture.request("giver", &["sleep", "1000"], |_| {});
+    let pid = fixture.runtime.create("giver", request).unwrap().pid;
+    let procfs = fs::File::open(format!("/proc/{pid}/root/proc")).unwrap();
+    let mut unmount = std::process::Command::new("nsenter");
+    unmount.args(["-t", &pid.to_string(), "-m", "/bin/busybox", "umount", "/proc/sys"]);
+    let said = String::from_utf8(unmount.output().unwrap().stderr).unwrap();
+    assert!(said.contains("Invalid argument"), "it is not locked: {said}");
+    fixture.runtime.delete("giver").unwrap();
+    let path = format!(
+        "/proc/self/fd/{}/sys/kernel/core_pattern",
+        std::os::fd::AsRawFd::as_raw_fd(&procfs)
+    );
+    assert!(fs::File::options().write(true).open(path).is_err());
 }
 
 fn exit_codes_and_signals(fixture: &Fixture) {
@@ -550,7 +568,9 @@ fn a_shim_sleeps_and_holds_only_its_own(fixture: &Fixture) {
                 "log",
                 "/upper",
             ];
-            assert!(own.iter().any(|kind| target.contains(kind)), "it holds {target}");
+            // That is the container's root, for exports.
+            let is_root = target == "/" && !entry.path().join("proc/self").exists();
+            assert!(is_root || own.iter().any(|kind| target.contains(kind)), "it holds {target}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Which compose files there are, and what they are read with: `.env`, profiles, the folder. As
 //! Compose finds them, by the same options and variables.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
+use shoal_compose::{Diagnostic, LoadOptions, ReadFile, SourceFile, Stack, is_elsewhere};
 
 use super::here::Here;
 use super::variables::{self, Variables};
-use super::written::Written;
+use super::written::{self, Written};
 use crate::output;
 
 /// Looked for, in this order, in this folder and those above it (compose specification, "Compose
@@ -113,21 +113,25 @@ impl Files {
     pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Stack> {
         let opened = self.open()?;
         let options = opened.options(name);
-        let read = RefCell::new(Vec::new());
-        let load = |written: &Written| {
-            let text = |path: &str| {
-                read.borrow_mut().push(path.to_owned());
-                text_of(written.open(path)?)
-            };
-            let loaded = shoal_compose::load_stack(opened.sources.clone(), &options, &text);
+        let load = |read: ReadFile<'_>| {
+            let loaded = shoal_compose::load_stack(opened.sources.clone(), &options, read);
             loaded.map_err(|errors| anyhow!("the compose file can't be used\n{errors}"))
         };
-        let mut stack = load(&Written::default())?;
-        // Which they are is known only now.
-        let written = Written::of(&stack);
-        if read.take().iter().any(|path| written.has(path)) {
-            stack = load(&written)?;
-        }
+        // Whose a link is, is known only when the mounts are: until then none is followed.
+        let is_put_off = Cell::new(false);
+        let first = load(&|path| {
+            let file = written::without_links(path)?;
+            is_put_off.set(is_put_off.get() || file.is_none());
+            file.map_or_else(|| Ok(String::new()), text_of)
+        });
+        let mut stack = match is_put_off.get() {
+            false => first?,
+            true => {
+                // Some of it may be needed to tell the mounts.
+                let written = Written::of(&first.or_else(|_| load(&text))?);
+                load(&|path| text_of(written.open(path)?))?
+            }
+        };
         opened.warn(&stack.warnings);
         stack.spec.source = opened.source()?;
         Ok(stack)

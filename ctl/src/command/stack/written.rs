@@ -5,7 +5,9 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use rustix::fs::ResolveFlags;
 use shoal_compose::Stack;
+use shoal_files::Folder;
 use shoal_files::shared::{Shared, is_hosts_own, is_within, leads_out};
 
 /// Those folders.
@@ -53,6 +55,15 @@ impl Written {
             ),
             false => error,
         })
+    }
+}
+
+/// A file to read; none where there is a link on its way, or it is no regular one.
+pub(super) fn without_links(path: &str) -> io::Result<Option<File>> {
+    let root = Folder::at(Path::new("/"))?;
+    match root.regular_of_host(&std::path::absolute(path)?, ResolveFlags::NO_SYMLINKS) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Ok(None),
+        opened => opened,
     }
 }
 
