@@ -16,6 +16,7 @@ pub use build::ServiceBuild;
 pub(crate) use network::ranges;
 pub use payload::PayloadFile;
 pub use project_path::ProjectPath;
+pub(crate) use project_path::written;
 
 use crate::diagnostic::{Diagnostic, Log};
 use crate::tree::{Node, Place, Value};
@@ -55,7 +56,7 @@ impl Stack {
     /// are not active, which may run all the same.
     #[must_use]
     pub fn written_paths(&self) -> Vec<(String, String)> {
-        project_path::written(&self.project)
+        written(&self.project)
     }
 
     /// What the cluster has against it, shown at the line with the last of those keys that a file has:

@@ -82,7 +82,12 @@ pub(super) async fn take_over(
     let here = here.filter_map(|one| Some((one, node.statuses.status(&one.task_id)?)));
     let here: Vec<(&Predecessor, TaskStatus)> = here.collect();
     let is_free = |lineage: &u64| {
-        here.iter().all(|(_, status)| status.lineage != *lineage || status.state().is_terminal())
+        let mut own = here.iter().filter(|(_, status)| status.lineage == *lineage);
+        own.all(|(one, status)| match status.state() {
+            // It was told to make way.
+            TaskState::Shutdown => true,
+            state => state.is_terminal() && !one.beside,
+        })
     };
     let lineages = here.iter().map(|(_, status)| status.lineage);
     let lineage = lineages.filter(|lineage| *lineage != NO_LINEAGE).find(is_free);
@@ -114,7 +119,7 @@ pub(super) async fn take_over(
         // Of another spec or image, or older still.
         node.images.remove_snapshot(&older.task_id).await.map_err(files)?;
     }
-    let runs = here.iter().any(|(_, status)| status.state() == TaskState::Running);
+    let runs = here.iter().any(|(one, status)| one.beside || status.state() == TaskState::Running);
     let afresh = match lineage.and(ended.first().copied()).or(task.predecessors.first()) {
         _ if goes_on => "",
         None => "",

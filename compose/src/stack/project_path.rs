@@ -32,7 +32,7 @@ impl ProjectPath {
     }
 }
 
-pub(super) fn written(project: &Project) -> Vec<(String, String)> {
+pub(crate) fn written(project: &Project) -> Vec<(String, String)> {
     let path = |mount: &Node| {
         let source = mount.text_of("source")?;
         if mount.text_of("type")? == "bind" {

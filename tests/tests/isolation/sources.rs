@@ -152,6 +152,8 @@ fn a_deploy_reads_nothing_by_a_link_in_a_folder_that_a_service_writes_to() {
         let is_refused = refused.stderr.contains("a link leads out of a folder");
         lab.tried(&format!("{mount} and {reads}"), (!is_refused).then_some(refused.stderr));
     }
+    let shown = lab.ctl(&["stack", "config", "-f", share.join("compose.yml").to_str().unwrap()]);
+    lab.tried("a link for stack config", (shown.code == 0).then_some(shown.stdout));
     let deployed = deploy("./app:/app", "env_file: app/FILE, secrets: [s]", "inside");
     assert_eq!(deployed.code, 0, "{deployed:?}");
     lab.judge();

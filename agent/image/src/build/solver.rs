@@ -233,9 +233,13 @@ impl Solver {
                 let reference = pinned.unwrap_or(reference);
                 let images = ImageStore { inner: Arc::clone(store) };
                 let is_pulled = store.catalog.current().pulled(&reference).is_some();
+                // Nor does the image of another platform take the tag from the one that is here, nor any from one that
+                // was made here.
+                let is_made =
+                    !is_pulled && store.catalog.current().by_reference(&reference).is_some();
                 let pull = async {
-                    // Nor does the image of another platform take the tag from the one that is here.
-                    let reference = match own.is_some() && reference.digest().is_none() {
+                    let reference = match (own.is_some() || is_made) && reference.digest().is_none()
+                    {
                         true if is_pulled => {
                             reference.at(images.pin(&reference, &self.logins).await?.digest)
                         }

@@ -168,6 +168,11 @@ async fn a_dockerfile_gives_no_image_a_name() {
     let made = store.store.resolve(&own).await.unwrap().unwrap().id;
     from(format!("--platform=linux/arm64 {own}")).await.unwrap();
     assert_eq!(store.store.resolve(&own).await.unwrap().unwrap().id, made);
+    server.push("db", "arm", &evil);
+    let spec =
+        BuildSpec { dockerfile: Some(format!("FROM {own}\n")), pull: true, ..BuildSpec::default() };
+    build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap();
+    assert_eq!(store.store.resolve(&own).await.unwrap().unwrap().id, made);
 }
 
 #[tokio::test]

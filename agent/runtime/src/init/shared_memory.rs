@@ -35,7 +35,14 @@ fn find() -> io::Result<OwnedFd> {
         let why = "the container whose IPC is shared has no shared memory there";
         return Err(io::Error::other(why));
     }
-    let tree = sys::clone_opened(found.as_fd(), false)?;
+    let tree = match sys::clone_opened(found.as_fd(), false) {
+        // What is mounted in it is locked there.
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
+            let why = "the container whose IPC is shared has a mount in its /dev/shm, which would come along";
+            return Err(io::Error::other(why));
+        }
+        tree => tree?,
+    };
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     sys::restrict_mount(tree.as_fd(), flags, false)?;
     Ok(tree)

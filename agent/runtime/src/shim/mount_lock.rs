@@ -44,7 +44,7 @@ pub(super) fn answer(mut to: &UnixStream, init: BorrowedFd<'_>) -> io::Result<()
                 .map(|()| unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS));
             let code = match copied {
                 Ok(Ok(())) => 0,
-                Ok(Err(Errno::ENOSPC | Errno::EINVAL | Errno::EPERM)) => NONE,
+                Ok(Err(Errno::EINVAL | Errno::EPERM)) => NONE,
                 Ok(Err(error)) | Err(error) => error as i32,
             };
             // Held until the shim has opened it.
@@ -57,10 +57,15 @@ pub(super) fn answer(mut to: &UnixStream, init: BorrowedFd<'_>) -> io::Result<()
     let mut code = [0; 4];
     let answered = here.read_exact(&mut code).and_then(|()| match i32::from_ne_bytes(code) {
         0 => sys::send_descriptor(to, LOCK, File::open(format!("/proc/{child}/ns/mnt"))?.as_fd()),
-        NONE => to.write_all(&[LOCK]),
+        // Not where they are used up: a container may have seen to that.
+        code if code == NONE || code == libc::ENOSPC && allows_none() => to.write_all(&[LOCK]),
         code => Err(io::Error::from_raw_os_error(code)),
     });
     drop(here);
     sys::wait(child)?;
     answered
+}
+
+fn allows_none() -> bool {
+    std::fs::read("/proc/sys/user/max_user_namespaces").is_ok_and(|most| most == b"0\n")
 }

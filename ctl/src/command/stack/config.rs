@@ -75,7 +75,7 @@ impl Config {
             return variables(&opened);
         }
         let options = opened.options(self.project_name.as_deref());
-        match shoal_compose::load(opened.sources.clone(), &options, &files::text) {
+        match shoal_compose::load(opened.sources.clone(), &options, &opened.reader(&options)) {
             Ok(loaded) => {
                 opened.warn(&loaded.warnings);
                 self.show(&loaded)

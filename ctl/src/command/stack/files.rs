@@ -1,7 +1,6 @@
 //! Which compose files there are, and what they are read with: `.env`, profiles, the folder. As
 //! Compose finds them, by the same options and variables.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -9,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use shoal_compose::{Diagnostic, LoadOptions, ReadFile, SourceFile, Stack, is_elsewhere};
+use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
 
 use super::here::Here;
 use super::variables::{self, Variables};
-use super::written::{self, Written};
+use super::written::Written;
 use crate::output;
 
 /// Looked for, in this order, in this folder and those above it (compose specification, "Compose
@@ -86,6 +85,16 @@ impl Opened {
         }
     }
 
+    /// Reads the files that they name, by no link that one of their services may have put there.
+    pub(super) fn reader(
+        &self,
+        options: &LoadOptions<'_>,
+    ) -> impl Fn(&str) -> io::Result<String> + use<> {
+        let folders = shoal_compose::written_paths(self.sources.clone(), options, &text);
+        let written = Written::among(folders, self.sources.first().map_or("-", |file| &file.path));
+        move |path| text_of(written.open(path)?)
+    }
+
     /// Which files they are, whatever they are called here, among those of all hosts, and with which profiles:
     /// a service of another profile is not missing in them. Empty: standard input, which is no place.
     pub(crate) fn source(&self) -> anyhow::Result<String> {
@@ -113,25 +122,10 @@ impl Files {
     pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Stack> {
         let opened = self.open()?;
         let options = opened.options(name);
-        let load = |read: ReadFile<'_>| {
-            let loaded = shoal_compose::load_stack(opened.sources.clone(), &options, read);
-            loaded.map_err(|errors| anyhow!("the compose file can't be used\n{errors}"))
-        };
-        // Whose a link is, is known only when the mounts are: until then none is followed.
-        let is_put_off = Cell::new(false);
-        let first = load(&|path| {
-            let file = written::without_links(path)?;
-            is_put_off.set(is_put_off.get() || file.is_none());
-            file.map_or_else(|| Ok(String::new()), text_of)
-        });
-        let mut stack = match is_put_off.get() {
-            false => first?,
-            true => {
-                // Some of it may be needed to tell the mounts.
-                let written = Written::of(&first.or_else(|_| load(&text))?);
-                load(&|path| text_of(written.open(path)?))?
-            }
-        };
+        let loaded =
+            shoal_compose::load_stack(opened.sources.clone(), &options, &opened.reader(&options));
+        let mut stack =
+            loaded.map_err(|errors| anyhow!("the compose file can't be used\n{errors}"))?;
         opened.warn(&stack.warnings);
         stack.spec.source = opened.source()?;
         Ok(stack)

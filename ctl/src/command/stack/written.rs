@@ -5,9 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::ResolveFlags;
 use shoal_compose::Stack;
-use shoal_files::Folder;
 use shoal_files::shared::{Shared, is_hosts_own, is_within, leads_out};
 
 /// Those folders.
@@ -21,12 +19,16 @@ pub(super) struct Written {
 
 impl Written {
     pub(super) fn of(stack: &Stack) -> Self {
-        let mut folders = stack.written_paths();
+        Self::among(stack.written_paths(), stack.first_file())
+    }
+
+    /// Of the paths that services mount to write to, each with the service's name.
+    pub(super) fn among(mut folders: Vec<(String, String)>, compose_file: &str) -> Self {
         folders.retain(|(path, _)| {
             let is_file = std::fs::metadata(path).is_ok_and(|found| !found.is_dir());
             !is_file && !is_hosts_own(Path::new(path))
         });
-        let file = Some(stack.first_file()).filter(|file| *file != "-").map(Path::new);
+        let file = Some(compose_file).filter(|file| *file != "-").map(Path::new);
         let paths = folders.iter().map(|(path, _)| Path::new(path));
         let watched = paths.filter(|path| !file.is_some_and(|file| is_within(file, path)));
         Self { watched: Shared::of(&watched.collect::<Vec<_>>()), folders }
@@ -55,15 +57,6 @@ impl Written {
             ),
             false => error,
         })
-    }
-}
-
-/// A file to read; none where there is a link on its way, or it is no regular one.
-pub(super) fn without_links(path: &str) -> io::Result<Option<File>> {
-    let root = Folder::at(Path::new("/"))?;
-    match root.regular_of_host(&std::path::absolute(path)?, ResolveFlags::NO_SYMLINKS) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Ok(None),
-        opened => opened,
     }
 }
 

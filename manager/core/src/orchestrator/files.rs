@@ -47,8 +47,12 @@ pub(super) fn predecessors(tasks: &[&Arc<Task>], spec_version: u64) -> Vec<Prede
     let placed = kept(tasks).iter().rev().copied().filter(|task| task.node.is_some());
     let unknown = placed.filter(|task| !task.had_container() && Some(task.order()) > first);
     let all = holders.iter().copied().chain(unknown);
-    all.map(|task| Predecessor { task: task.id, same_spec: task.spec_version == spec_version })
-        .collect()
+    all.map(|task| Predecessor {
+        task: task.id,
+        same_spec: task.spec_version == spec_version,
+        beside: false,
+    })
+    .collect()
 }
 
 /// Of each lineage that is not spent, the oldest first.

@@ -193,10 +193,9 @@ impl SlotPass<'_> {
         task.desired == TaskState::Ready && task.state() < TaskState::Ready
     }
 
-    /// It starts first and does not run yet; nor is it about to take the files that a stand-in would want.
+    /// It starts first, and does not run yet.
     fn is_on_its_way(&self, task: &Task) -> bool {
-        let is_starting = task.state() == TaskState::Starting && task.had_container();
-        self.pass.start_first && (task.state() < TaskState::Ready || is_starting)
+        self.pass.start_first && task.state() < TaskState::Running
     }
 
     /// What ran of an older spec and was lost, or has to leave its node, before a task of the newest has run well, which
@@ -466,6 +465,11 @@ impl SlotPass<'_> {
         }
         let place = (self.slot, self.tasks);
         let mut task = making::task(self.pass.service, (spec, spec_version), place, context);
+        for older in task.predecessors.iter_mut().filter(|one| !one.same_spec) {
+            let is_live = self.live().any(|one| one.id == older.task);
+            older.beside =
+                self.pass.start_first && is_live && spec_version == self.pass.service.spec_version;
+        }
         task.only_node = self.node;
         task.failures = failures;
         if let Some(until) = not_before {

@@ -377,7 +377,7 @@ fn a_node_that_comes_and_goes_is_taken_only_when_there_is_no_other() {
 
 /// A task of the service's that goes on from one that ran on that node.
 fn after(number: u128, service: &Service, earlier: &Task) -> Task {
-    let predecessor = Predecessor { task: earlier.id, same_spec: true };
+    let predecessor = Predecessor { task: earlier.id, same_spec: true, beside: false };
     Task { predecessors: vec![predecessor], ..pending(task(number, service, earlier.slot.0)) }
 }
 

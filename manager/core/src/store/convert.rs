@@ -273,7 +273,7 @@ impl TryFrom<v1::Companion> for Companion {
 
 impl From<&Predecessor> for v1::Predecessor {
     fn from(one: &Predecessor) -> Self {
-        Self { task_id: one.task.to_string(), same_spec: one.same_spec }
+        Self { task_id: one.task.to_string(), same_spec: one.same_spec, beside: one.beside }
     }
 }
 
@@ -281,7 +281,7 @@ impl TryFrom<v1::Predecessor> for Predecessor {
     type Error = ConvertError;
 
     fn try_from(one: v1::Predecessor) -> Result<Self, ConvertError> {
-        Ok(Self { task: one.task_id.parse()?, same_spec: one.same_spec })
+        Ok(Self { task: one.task_id.parse()?, same_spec: one.same_spec, beside: one.beside })
     }
 }
 

@@ -373,6 +373,8 @@ pub struct Predecessor {
     pub task: TaskId,
     /// Both are of one spec.
     pub same_spec: bool,
+    /// The task starts first, beside this one. If this ends by itself meanwhile, its files are for another of its own spec.
+    pub beside: bool,
 }
 
 impl Task {

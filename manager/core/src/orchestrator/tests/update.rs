@@ -453,6 +453,19 @@ fn the_new_spec_goes_on_with_the_files_of_what_ran_last() {
 }
 
 #[test]
+fn who_starts_first_is_told_to_leave_the_files_of_what_runs() {
+    let order = UpdateOrder::StartFirst.into();
+    let mut script = Script::new(1, UpdateConfig { order, ..config() });
+    let old = newest(&script.cluster, "web.1");
+    let mut status = script.cluster.store.task(old).unwrap().status.clone();
+    status.container_id = old.to_string();
+    script.cluster.apply(vec![crate::store::Change::Report { task: old, status }]);
+    script.deploy("app:2");
+    let new = script.cluster.store.tasks().find(|task| task.spec_version == 2).unwrap();
+    assert!(matches!(new.predecessors[..], [one] if one.task == old && one.beside));
+}
+
+#[test]
 fn a_failure_rolls_back_and_tasks_that_are_still_of_the_old_spec_stay() {
     let failure_action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(3, UpdateConfig { failure_action, ..config() });
