@@ -9,6 +9,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
@@ -66,6 +67,8 @@ pub(super) fn answer(mut to: &UnixStream, init: BorrowedFd<'_>) -> io::Result<()
     answered
 }
 
-fn allows_none() -> bool {
-    std::fs::read("/proc/sys/user/max_user_namespaces").is_ok_and(|most| most == b"0\n")
+/// Whether the host has no user namespaces, or allows none.
+pub(crate) fn allows_none() -> bool {
+    !Path::new("/proc/self/ns/user").exists()
+        || std::fs::read("/proc/sys/user/max_user_namespaces").is_ok_and(|most| most == b"0\n")
 }

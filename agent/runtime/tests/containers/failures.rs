@@ -4,9 +4,9 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Output};
 
-use shoal_runtime::{IdRange, Namespaces};
+use shoal_runtime::{IdRange, Namespace, Namespaces};
 
 use super::BUSYBOX;
 use super::fixture::{Fixture, cgroups_named, open, shims_in, until};
@@ -14,6 +14,7 @@ use super::fixture::{Fixture, cgroups_named, open, shims_in, until};
 /// How this program is told to make one container and end.
 const ONE: &str = "--one-container";
 const ID: &str = "one";
+const TRACE: &str = "trace";
 
 /// What set-up is made of. Calls that cleaning up needs are left out: when those fail too, things
 /// do remain.
@@ -69,6 +70,9 @@ pub(super) fn run_if_asked() -> Option<ExitCode> {
         request.namespaces = Namespaces { user: Some(ids), ..Namespaces::default() };
         request.streams.terminal = true;
     }
+    if kind == "hosts-cgroups" {
+        request.namespaces.cgroup = Namespace::Host;
+    }
     // One of the host's files is protected as the others are.
     if let Some(mut linux) = request.spec.linux().clone() {
         linux.set_readonly_paths(Some(vec!["/proc/sys".to_owned()]));
@@ -87,11 +91,31 @@ pub(super) fn run_if_asked() -> Option<ExitCode> {
     Some(ExitCode::from(code))
 }
 
-pub(super) fn every_failing_step_leaves_nothing(fixture: &Fixture) {
-    if !Path::new("/usr/bin/strace").exists() {
+fn lacks_strace() -> bool {
+    let lacks = !Path::new("/usr/bin/strace").exists();
+    if lacks {
         let required = std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_some();
         assert!(!required, "strace is not installed");
-        return println!("SKIPPED: strace");
+        println!("SKIPPED: strace");
+    }
+    lacks
+}
+
+/// Another container may have used them up, so that the next one's mounts would not be locked.
+pub(super) fn none_starts_while_user_namespaces_are_used_up(fixture: &Fixture) {
+    if lacks_strace() {
+        return;
+    }
+    // So the lock's is the first such call of any process.
+    let output = traced(fixture, "hosts-cgroups", "unshare", "ENOSPC", 1);
+    open(fixture.dir.path(), &parent(fixture)).close();
+    let words = String::from_utf8_lossy(&output.stdout);
+    assert!(words.contains("lock the mounts: No space left"), "{output:?}");
+}
+
+pub(super) fn every_failing_step_leaves_nothing(fixture: &Fixture) {
+    if lacks_strace() {
+        return;
     }
     assert!(Path::new(BUSYBOX).exists());
     let mut steps = 0;
@@ -106,27 +130,36 @@ pub(super) fn every_failing_step_leaves_nothing(fixture: &Fixture) {
         }
     }
     // What the traced processes share; those that were ended early have left it.
-    open(fixture.dir.path(), &format!("{}-one", fixture.parent)).close();
-    assert!(cgroups_named(&format!("{}-one", fixture.parent)).is_empty());
+    open(fixture.dir.path(), &parent(fixture)).close();
+    assert!(cgroups_named(&parent(fixture)).is_empty());
     println!("{steps} failures, one at a time");
     assert!(steps > 100, "only {steps} steps were made to fail");
 }
 
+/// Of the control groups of the traced processes.
+fn parent(fixture: &Fixture) -> String {
+    format!("{}-one", fixture.parent)
+}
+
+/// Makes one container, while the nth such call of each process fails.
+fn traced(fixture: &Fixture, kind: &str, call: &str, error: &str, nth: u32) -> Output {
+    let dir = fixture.dir.path();
+    Command::new("timeout")
+        .args(["-s", "KILL", "20", "strace", "-f", "--seccomp-bpf", "-qq", "-o"])
+        .arg(dir.join(TRACE))
+        .args(["-e", &format!("trace={call}")])
+        .args(["-e", &format!("inject={call}:error={error}:when={nth}")])
+        .arg(std::env::current_exe().unwrap())
+        .args([OsStr::new(ONE), dir.as_os_str(), OsStr::new(&parent(fixture)), OsStr::new(kind)])
+        .output()
+        .unwrap()
+}
+
 /// Whether there was an nth such call in any of the processes.
 fn fails(fixture: &Fixture, kind: &str, call: &str, nth: u32) -> bool {
-    let dir = fixture.dir.path();
-    let trace = dir.join("trace");
-    let parent = format!("{}-one", fixture.parent);
-    let output = Command::new("timeout")
-        .args(["-s", "KILL", "20", "strace", "-f", "--seccomp-bpf", "-qq", "-o"])
-        .arg(&trace)
-        .args(["-e", &format!("trace={call}")])
-        .args(["-e", &format!("inject={call}:error=EIO:when={nth}")])
-        .arg(std::env::current_exe().unwrap())
-        .args([OsStr::new(ONE), dir.as_os_str(), OsStr::new(&parent), OsStr::new(kind)])
-        .output()
-        .unwrap();
-    let traced = fs::read_to_string(&trace).unwrap_or_default();
+    let (dir, parent) = (fixture.dir.path(), parent(fixture));
+    let output = traced(fixture, kind, call, "EIO", nth);
+    let traced = fs::read_to_string(dir.join(TRACE)).unwrap_or_default();
     let words = String::from_utf8_lossy(&output.stdout).into_owned()
         + &String::from_utf8_lossy(&output.stderr);
     let step = format!("{kind}: {call} {nth}: {words}");

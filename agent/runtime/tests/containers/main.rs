@@ -238,6 +238,10 @@ const TESTS: &[(&str, Test)] = &[
         "execs::nobody_comes_among_processes_that_have_the_hosts_rights_or_files",
         execs::nobody_comes_among_processes_that_have_the_hosts_rights_or_files,
     ),
+    (
+        "none_starts_while_user_namespaces_are_used_up",
+        failures::none_starts_while_user_namespaces_are_used_up,
+    ),
     ("every_failing_step_leaves_nothing", failures::every_failing_step_leaves_nothing),
 ];
 
