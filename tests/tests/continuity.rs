@@ -320,7 +320,7 @@ fn what_has_started_first_and_failed_leaves_the_files_to_the_one_that_ran_on() {
 }
 
 #[test]
-fn a_rollback_goes_back_to_the_files_that_a_task_which_started_first_has_not_had() {
+fn a_task_that_starts_first_has_the_volumes_and_a_rollback_goes_back_to_the_layer() {
     let _turn = turn();
     if skip() {
         return;
@@ -344,16 +344,16 @@ fn a_rollback_goes_back_to_the_files_that_a_task_which_started_first_has_not_had
 
     // It takes over, and fails while it is watched.
     update(&["-d", "--update-monitor", "1h", "-e", "A=1"]);
-    assert_eq!(found_at_start(&agent, "db", 2), "start");
+    assert_eq!(found_at_start(&agent, "db", 2), "start kept");
     until_one_runs();
     let shown = agent.must(&["service", "ps", "db"]);
-    assert!(shown.contains("new files: the task before runs still"), "{shown}");
+    assert!(shown.contains("new files: the spec is another"), "{shown}");
     crash(&agent, "db");
     until_back(3);
 
     // The old one crashes while the new one has yet to become healthy, which it never does.
     update(&["-d", "--health-cmd", "false", "--health-start-period", "1h"]);
-    assert_eq!(found_at_start(&agent, "db", 4), "start");
+    assert_eq!(found_at_start(&agent, "db", 4), "start kept");
     crash(&agent, "db");
     assert_eq!(found_at_start(&agent, "db", 5), "start kept own");
     agent.must(&["service", "rollback", "-q", "db"]);
@@ -369,7 +369,17 @@ fn a_rollback_goes_back_to_the_files_that_a_task_which_started_first_has_not_had
     let layers = || fs::read_dir(agent.dir().join("data/images/snapshots")).unwrap().count();
     until("the older layers are gone", layers, |count| *count == 1);
     agent.must(&["service", "rollback", "-q", "db"]);
-    waits_for(&agent, "db", "start new", 1);
+    waits_for(&agent, "db", "start kept new", 1);
+
+    // It outlives the task that it was made for, and goes with the last.
+    let volumes = agent.must(&["volume", "ls", "-q"]);
+    (0..7).for_each(|_| update(&["--force", "--update-monitor", "0s"]));
+    agent.must(&["volume", "prune", "-f"]);
+    assert_eq!((volumes.lines().count(), agent.must(&["volume", "ls", "-q"])), (1, volumes));
+    assert_eq!(agent.must(&["exec", "db.1", "ls", "/data"]), "kept\nnew\n");
+    agent.must(&["service", "rm", "db"]);
+    let left = || fs::read_dir(agent.dir().join("data/volumes")).unwrap().count();
+    until("nothing of it is left", left, |count| *count == 0);
 }
 
 #[test]

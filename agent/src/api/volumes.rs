@@ -68,7 +68,7 @@ impl Volumes for VolumesApi {
             if is_new {
                 note(singles, "create", &made.name);
             }
-            Ok(wire(node, made, &users(singles)))
+            Ok(wire(node, made, &users(singles)?))
         })
         .await
     }
@@ -80,7 +80,7 @@ impl Volumes for VolumesApi {
         let caller = Caller::of(&request);
         let sizes = request.into_inner().sizes;
         self.blocking(move |singles| {
-            let (node, users) = (singles.node(), users(singles));
+            let (node, users) = (singles.node(), users(singles)?);
             let all = node.volumes.all()?.into_iter();
             let mut volumes: Vec<v1::Volume> =
                 all.map(|volume| wire(node, volume, &users)).collect();
@@ -99,7 +99,7 @@ impl Volumes for VolumesApi {
         let name = request.into_inner().name;
         self.blocking(move |singles| {
             let node = singles.node();
-            Ok(wire(node, node.volumes.find(&name)?, &users(singles)))
+            Ok(wire(node, node.volumes.find(&name)?, &users(singles)?))
         })
         .await
     }
@@ -110,7 +110,7 @@ impl Volumes for VolumesApi {
     ) -> Result<Response<v1::RemoveVolumeResponse>, Status> {
         let name = request.into_inner().name;
         self.blocking(move |singles| {
-            let of = || users_of(&name, &users(singles));
+            let of = || Ok(users_of(&name, &users(singles)?));
             singles.node().volumes.remove(&name, of)?;
             note(singles, "destroy", &name);
             Ok(v1::RemoveVolumeResponse {})
@@ -144,35 +144,32 @@ fn wire(node: &Node, mut volume: Volume, users: &[User]) -> v1::Volume {
 /// A container, or a task that is not over.
 struct User {
     name: String,
-    id: String,
+    /// Those that it names, and its own.
     volumes: BTreeSet<String>,
 }
 
 impl User {
-    fn new(name: String, id: String, spec: &ContainerSpec) -> Self {
+    fn new(name: String, own: Vec<String>, spec: &ContainerSpec) -> Self {
         let mounts = spec.mounts.iter().filter(|mount| mount.r#type() == MountType::Volume);
-        let volumes = mounts.map(|mount| mount.source.clone()).collect();
-        Self { name, id, volumes }
-    }
-
-    /// Named by it, or made for it alone.
-    fn has(&self, volume: &str) -> bool {
-        self.volumes.contains(volume)
-            || volume.strip_prefix(&self.id).is_some_and(|rest| rest.starts_with('-'))
+        let volumes = mounts.map(|mount| mount.source.clone()).chain(own).collect();
+        Self { name, volumes }
     }
 }
 
 fn users_of(volume: &str, users: &[User]) -> Vec<String> {
-    users.iter().filter(|user| user.has(volume)).map(|user| user.name.clone()).collect()
+    let users = users.iter().filter(|user| user.volumes.contains(volume));
+    users.map(|user| user.name.clone()).collect()
 }
 
 /// All that are on the node.
-fn users(singles: &Singles) -> Vec<User> {
+fn users(singles: &Singles) -> Result<Vec<User>, VolumeError> {
     let node = singles.node();
+    let mut owned = node.volumes.by_owner()?;
+    let mut own = |container: &str| owned.remove(container).unwrap_or_default();
     let mut users = Vec::new();
     for single in singles.all() {
         let spec = single.record().config.unwrap_or_default().spec.unwrap_or_default();
-        users.push(User::new(single.name(), single.id.clone(), &spec));
+        users.push(User::new(single.name(), own(&single.id), &spec));
     }
     let leaving: Vec<Task> = node.leaving().values().cloned().collect();
     for mut task in task::all(node).into_iter().chain(leaving) {
@@ -185,9 +182,9 @@ fn users(singles: &Singles) -> Vec<User> {
         // With a placeholder that means nothing it gets no container.
         let _ = task::fill_in(node, &mut task);
         let spec = task.spec.unwrap_or_default().container.unwrap_or_default();
-        users.push(User::new(format!("{}.{}", task.service_name, task.slot), task.id, &spec));
+        users.push(User::new(format!("{}.{}", task.service_name, task.slot), own(&task.id), &spec));
     }
-    users
+    Ok(users)
 }
 
 #[cfg(test)]
@@ -209,7 +206,7 @@ mod tests {
             mount(MountType::Bind, "/srv"),
         ];
         let spec = ContainerSpec { mounts, ..ContainerSpec::default() };
-        let users = [User::new("web".to_owned(), "id7".to_owned(), &spec)];
+        let users = [User::new("web".to_owned(), vec!["id7-1".to_owned()], &spec)];
         for (volume, expected) in
             [("data", true), ("id7-1", true), ("id77-1", false), ("/srv", false), ("data2", false)]
         {

@@ -1,13 +1,15 @@
-//! Devices of the host's that a container has.
+//! Devices of the host's that a container has. The path of each is walked once: it may lie where a container writes.
 
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use nix::sys::stat::{major, minor};
+use rustix::fs::{FileType, Stat, fstat, major, minor};
+use shoal_files::{Folder, Walk, kind};
 use shoal_proto::v1::{self, ContainerSpec};
 use shoal_runtime::spec::Device;
 
 use super::cdi::DeviceNode;
+use super::sources::{Source, Sources};
 
 const READ_WRITE_MAKE: &str = "rwm";
 
@@ -15,55 +17,53 @@ const READ_WRITE_MAKE: &str = "rwm";
 ///
 /// # Errors
 /// One is not there, or can't be had so.
-pub(super) fn of(spec: &ContainerSpec, described: &[DeviceNode]) -> Result<Vec<Device>, String> {
+pub(super) fn of(
+    spec: &ContainerSpec,
+    described: &[DeviceNode],
+    sources: &Sources<'_>,
+) -> Result<Vec<Device>, String> {
+    let described = described.iter().map(|node| v1::Device {
+        host_path: if node.host_path.is_empty() { &node.path } else { &node.host_path }.clone(),
+        container_path: node.path.clone(),
+        access: node.permissions.clone(),
+    });
+    let all =
+        spec.privileged.then(|| v1::Device { host_path: "/dev".into(), ..Default::default() });
     let mut devices = Vec::new();
-    for wanted in &spec.devices {
-        devices.extend(one_or_folder(wanted)?);
-    }
-    for node in described {
-        let host_path = if node.host_path.is_empty() { &node.path } else { &node.host_path };
-        devices.push(one(&v1::Device {
-            host_path: host_path.clone(),
-            container_path: node.path.clone(),
-            access: node.permissions.clone(),
-        })?);
-    }
-    if spec.privileged {
-        devices.extend(below(Path::new("/dev")));
+    for wanted in spec.devices.iter().cloned().chain(described).chain(all) {
+        let source = sources.at(Path::new(&wanted.host_path));
+        let source = source.map_err(|words| format!("device: {words}"))?;
+        devices.extend(one_or_folder(&wanted, &source)?);
     }
     Ok(devices)
 }
 
-/// Whether it is a block device, and its numbers.
-pub(super) fn number(path: &Path) -> Result<(bool, (i64, i64)), String> {
-    let found =
-        std::fs::metadata(path).map_err(|error| format!("device {}: {error}", path.display()))?;
-    let kind = found.file_type();
-    if !kind.is_block_device() && !kind.is_char_device() {
-        return Err(format!("{} is no device", path.display()));
-    }
-    let number = (major(found.rdev()) as i64, minor(found.rdev()) as i64);
-    Ok((kind.is_block_device(), number))
+/// The major and the minor number of the device at a path.
+pub(super) fn number(path: &Path) -> Result<(i64, i64), String> {
+    let found = rustix::fs::stat(path).map_err(std::io::Error::from);
+    let found = found.map_err(|error| format!("device {}: {error}", path.display()))?;
+    let device = device(&found, PathBuf::new(), "");
+    Ok(device.ok_or_else(|| format!("{} is no device", path.display()))?.number)
 }
 
 /// A device; or all that a folder has, such as /dev/snd.
-fn one_or_folder(wanted: &v1::Device) -> Result<Vec<Device>, String> {
-    let folder = Path::new(&wanted.host_path);
-    if !folder.is_dir() {
-        return one(wanted).map(|device| vec![device]);
-    }
+fn one_or_folder(wanted: &v1::Device, source: &Source) -> Result<Vec<Device>, String> {
+    let path = &wanted.host_path;
+    let failed = |error: std::io::Error| format!("device {path}: {error}");
+    let opened = source.open().map_err(failed)?;
+    let found = fstat(&opened).map_err(|error| failed(error.into()))?;
     let (place, access) = inside(wanted)?;
-    let mut found = below(folder);
-    if found.is_empty() {
-        return Err(format!("{} has no devices", folder.display()));
+    if kind(&found) != FileType::Directory {
+        let device = device(&found, place, &access);
+        return Ok(vec![device.ok_or_else(|| format!("{path} is no device"))?]);
     }
-    for device in &mut found {
-        if let Ok(below) = device.path.strip_prefix(folder) {
-            device.path = place.join(below);
-        }
-        device.access.clone_from(&access);
+    let all = below(&opened, Path::new(path)).map_err(failed)?.into_iter();
+    let devices: Vec<Device> =
+        all.filter_map(|(below, found)| device(&found, place.join(below), &access)).collect();
+    match devices.is_empty() {
+        true => Err(format!("{path} has no devices")),
+        false => Ok(devices),
     }
-    Ok(found)
 }
 
 /// Where it is to be in the container, and who may do what with it there.
@@ -82,43 +82,39 @@ fn inside(wanted: &v1::Device) -> Result<(PathBuf, String), String> {
     Ok((place, access.to_owned()))
 }
 
-fn one(wanted: &v1::Device) -> Result<Device, String> {
-    let path = Path::new(&wanted.host_path);
-    let (block, number) = number(path)?;
-    let found =
-        std::fs::metadata(path).map_err(|error| format!("device {}: {error}", path.display()))?;
-    let (place, access) = inside(wanted)?;
-    Ok(Device {
-        path: place,
-        block,
-        number,
-        mode: found.mode() & 0o777,
-        owner: (found.uid(), found.gid()),
-        access,
+/// The same as a file of the host's is; none when that is no device.
+fn device(found: &Stat, path: PathBuf, access: &str) -> Option<Device> {
+    is_device(found).then(|| Device {
+        path,
+        block: kind(found) == FileType::BlockDevice,
+        number: (major(found.st_rdev).into(), minor(found.st_rdev).into()),
+        mode: found.st_mode & 0o777,
+        owner: (found.st_uid, found.st_gid),
+        access: access.to_owned(),
     })
 }
 
-/// Every device below a folder of the host's /dev. Terminals and what
-/// is mounted there are the container's own.
-fn below(folder: &Path) -> Vec<Device> {
+fn is_device(found: &Stat) -> bool {
+    matches!(kind(found), FileType::BlockDevice | FileType::CharacterDevice)
+}
+
+/// Every device below the folder that was opened at `path`, by no link. Terminals and what is mounted in /dev are the
+/// container's own.
+fn below(folder: &OwnedFd, path: &Path) -> std::io::Result<Vec<(PathBuf, Stat)>> {
+    let own = ["pts", "shm", "fd", "mqueue"].map(|name| Path::new("/dev").join(name));
+    let folder = Folder::at(Path::new(&format!("/proc/self/fd/{}", folder.as_raw_fd())))?;
+    let mut walk = Walk::new(&folder);
     let mut devices = Vec::new();
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        let path = entry.path();
-        let Ok(kind) = entry.file_type() else { continue };
-        if kind.is_dir() {
-            let own = ["pts", "shm", "fd", "mqueue"].map(|name| Path::new("/dev").join(name));
-            if !own.contains(&path) {
-                devices.extend(below(&path));
-            }
-        } else if (kind.is_block_device() || kind.is_char_device())
-            && !path.ends_with("console")
-            && let Ok(found) =
-                one(&v1::Device { host_path: path.display().to_string(), ..Default::default() })
-        {
-            devices.push(found);
+    while let Some(entry) = walk.next().transpose() {
+        // A folder that can't be read keeps nobody from the rest.
+        let Ok(entry) = entry else { continue };
+        if own.contains(&path.join(&entry.path)) {
+            walk.leave();
+        } else if is_device(&entry.found) && entry.name != "console" {
+            devices.push((entry.path, entry.found));
         }
     }
-    devices
+    Ok(devices)
 }
 
 #[cfg(test)]
@@ -126,8 +122,9 @@ mod tests {
     use super::*;
 
     fn found(host_path: &str, container_path: &str) -> Result<Vec<Device>, String> {
+        let source = Source::Apart(host_path.into());
         let (host_path, container_path) = (host_path.to_owned(), container_path.to_owned());
-        one_or_folder(&v1::Device { host_path, container_path, access: "r".to_owned() })
+        one_or_folder(&v1::Device { host_path, container_path, access: "r".to_owned() }, &source)
     }
 
     #[test]

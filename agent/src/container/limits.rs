@@ -57,7 +57,7 @@ pub(crate) fn limit(
 
 fn rates(limits: &[DeviceLimit]) -> Result<Vec<DeviceRate>, String> {
     let one = |limit: &DeviceLimit| {
-        let (_, number) = devices::number(Path::new(&limit.path))?;
+        let number = devices::number(Path::new(&limit.path))?;
         Ok(DeviceRate { device: number, rate: limit.rate })
     };
     limits.iter().map(one).collect()

@@ -78,9 +78,9 @@ fn target(text: &str) -> Result<PathBuf, String> {
 }
 
 /// The volume that the mount is of; none when it is of none.
-pub(crate) fn volume(container: &str, mount: &Mount) -> Option<String> {
+pub(crate) fn volume(volumes: &Volumes, container: &str, mount: &Mount) -> Option<String> {
     match (mount.r#type(), mount.source.as_str()) {
-        (MountType::Volume, "") => Some(Volumes::anonymous(container, &mount.target)),
+        (MountType::Volume, "") => Some(volumes.own_at(container, &mount.target)),
         (MountType::Volume, name) => Some(name.to_owned()),
         (MountType::Bind | MountType::Tmpfs | MountType::Image, _) => None,
     }
@@ -110,7 +110,8 @@ pub(crate) async fn provide_volumes(
     let has_own_users = has_own_users(node, spec);
     let (node, id, holder) = (node.clone(), id.to_owned(), holder.to_owned());
     let provide = move || {
-        let volumes = all.iter().filter_map(|mount| Some((mount, volume(&id, mount)?)));
+        let volumes =
+            all.iter().filter_map(|mount| Some((mount, volume(&node.volumes, &id, mount)?)));
         let volumes = volumes.map(|(mount, name)| {
             let files = node.volumes.provide(&name, mount, &holder);
             Ok((mount, files.map_err(|error| error.to_string())?, name))
@@ -151,7 +152,7 @@ pub(crate) async fn provide_volumes(
 }
 
 /// Whether the container's root is nobody on the host.
-fn has_own_users(node: &Node, spec: &ContainerSpec) -> bool {
+pub(super) fn has_own_users(node: &Node, spec: &ContainerSpec) -> bool {
     matches!(node.users.range(spec), Ok(Some(_)))
 }
 
@@ -211,7 +212,7 @@ pub(crate) fn stopped_files(
     });
     let mut mounts: Vec<Mount> = kept.collect();
     if has_own_users(node, spec) {
-        let is_hosts = |mount: &&mut Mount| match volume(id, mount) {
+        let is_hosts = |mount: &&mut Mount| match volume(&node.volumes, id, mount) {
             Some(name) => node.volumes.bound(&name).is_some(),
             None => true,
         };
@@ -222,7 +223,8 @@ pub(crate) fn stopped_files(
             }
         }
     }
-    let mounts = build(node, (id, spec), &mounts, &all)?;
+    let sources = Sources::of(node, id, &all, has_own_users(node, spec));
+    let mounts = build(node, id, &mounts, &sources)?;
     Ok(StoppedFiles { rootfs, mounts, read_only: spec.read_only })
 }
 
@@ -240,19 +242,15 @@ pub(super) fn with_files(mut mounts: Vec<OciMount>, files: &[OciMount]) -> Vec<O
     mounts
 }
 
-/// Those of a container's mounts that are `asked` for, as the runtime takes them; `all` are [`wanted`]. Makes the folders of
-/// the host's that they need.
+/// Those of a container's mounts that are `asked` for, as the runtime takes them. Makes the folders of the host's that they
+/// need.
 pub(super) fn build(
     node: &Node,
-    (container, spec): (&str, &ContainerSpec),
+    container: &str,
     asked: &[Mount],
-    all: &[Mount],
+    sources: &Sources<'_>,
 ) -> Result<Vec<OciMount>, String> {
-    let sources = Sources::of(node, container, all, has_own_users(node, spec));
-    for device in &spec.devices {
-        sources.at(Path::new(&device.host_path)).map_err(|words| format!("device: {words}"))?;
-    }
-    asked.iter().map(|mount| build_one(node, container, mount, &sources)).collect()
+    asked.iter().map(|mount| build_one(node, container, mount, sources)).collect()
 }
 
 fn build_one(
@@ -270,7 +268,7 @@ fn build_one(
     };
     let built = match (mount.r#type(), sources.find(mount)?) {
         (MountType::Volume, of_host) => {
-            let name = volume(container, mount).unwrap_or_default();
+            let name = volume(&node.volumes, container, mount).unwrap_or_default();
             let made_of = node.volumes.source(&name).map_err(|error| error.to_string())?;
             let mut options = vec!["rbind", "rprivate", access];
             match of_host {
@@ -377,9 +375,9 @@ mod tests {
         let all: Vec<String> = shown(&spec, &["/data", "/log/./", "/a"]).unwrap();
         assert_eq!(all, [":/a", "pg:/data", ":/log", "in:/data/in"]);
         // Whatever order they come in: each is the same volume at every start.
-        let own = |volumes: &[&str]| -> Vec<Option<String>> {
+        let own = |volumes: &[&str]| -> Vec<String> {
             let mounts = wanted(&ContainerSpec::default(), &image(volumes)).unwrap();
-            mounts.iter().map(|mount| volume("id", mount)).collect()
+            mounts.iter().map(|mount| Volumes::anonymous("id", &mount.target)).collect()
         };
         assert_eq!(own(&["/b", "/a/"]), own(&["/a", "/b"]));
         let twice = ContainerSpec {

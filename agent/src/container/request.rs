@@ -15,6 +15,7 @@ use shoal_runtime::{
 };
 
 use super::namespaces::{UnknownMode, namespaces};
+use super::sources::Sources;
 use super::{cdi, devices, files, limits, log, mounts, security, users};
 use crate::node::Node;
 
@@ -95,7 +96,9 @@ pub(crate) fn check(
 ) -> Result<(), String> {
     check_resolving(spec)?;
     let edits = cdi::edits(&spec.cdi_devices)?;
-    let options = options(spec, image, "check", &edits)?;
+    let asked = mounts::wanted(spec, image)?;
+    let sources = Sources::of(node, "check", &asked, mounts::has_own_users(node, spec));
+    let options = options(spec, image, "check", &edits, &sources)?;
     let namespaces = namespaces(spec, |name| Ok::<_, UnknownMode>(name.to_owned()));
     let namespaces = namespaces.map_err(|error| error.to_string())?;
     check_sysctls(options.sysctls.keys(), &namespaces)?;
@@ -115,7 +118,6 @@ pub(crate) fn check(
     if !spec.stop_signal.is_empty() && super::signal::parse(&spec.stop_signal).is_none() {
         return Err(format!("{:?} is no signal", spec.stop_signal));
     }
-    mounts::wanted(spec, image)?;
     log::config(spec, "", "", Path::new("/")).map(drop)?;
     node.users.range(spec).map(drop)
 }
@@ -164,7 +166,9 @@ pub(crate) fn build(
         _ => None,
     };
     let hostname = shared.as_ref().unwrap_or(&place.hostname);
-    let mut options = options(spec, image, hostname, &edits)?;
+    let asked = mounts::wanted(spec, image)?;
+    let sources = Sources::of(node, id, &asked, mounts::has_own_users(node, spec));
+    let mut options = options(spec, image, hostname, &edits, &sources)?;
     options.console_size = console_size;
     check_sysctls(options.sysctls.keys(), &place.namespaces)?;
     if place.namespaces.network == Namespace::Private {
@@ -174,8 +178,7 @@ pub(crate) fn build(
     }
     let mut mounts = network_files(node, wanted)?;
     mounts.extend(shared_memory(&place.namespaces.ipc)?);
-    let asked = mounts::wanted(spec, image)?;
-    let built = mounts::build(node, (id, spec), &asked, &asked)?;
+    let built = mounts::build(node, id, &asked, &sources)?;
     mounts.extend(mounts::with_files(built, &place.files));
     for bind in &edits.mounts {
         let options: Vec<&str> = bind.options.iter().map(String::as_str).collect();
@@ -241,6 +244,7 @@ fn options(
     image: &ImageConfiguration,
     hostname: &str,
     edits: &cdi::Edits,
+    sources: &Sources<'_>,
 ) -> Result<ContainerOptions, String> {
     let own = image.config().clone().unwrap_or_default();
     let limits = spec.limits.clone().unwrap_or_default();
@@ -273,7 +277,7 @@ fn options(
         shm_size: spec.shm_size_bytes.max(0) as u64,
         no_shared_memory: spec.ipc_mode == "none",
         oom_score_adj: spec.oom_score_adj,
-        devices: devices::of(spec, &edits.device_nodes)?,
+        devices: devices::of(spec, &edits.device_nodes, sources)?,
         device_rules: spec.device_cgroup_rules.clone(),
         privileged: spec.privileged,
         unconfined_paths: security.unconfined_paths,

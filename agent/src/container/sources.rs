@@ -35,7 +35,7 @@ impl<'a> Sources<'a> {
     pub(super) fn of(node: &Node, container: &str, all: &'a [Mount], has_own_users: bool) -> Self {
         let path = |mount: &Mount| match mount.r#type() {
             MountType::Bind => Some(PathBuf::from(&mount.source)),
-            _ => node.volumes.bound(&volume(container, mount)?),
+            _ => node.volumes.bound(&volume(&node.volumes, container, mount)?),
         };
         // As in Docker: `project/deploy/..` is the project, whatever becomes of `deploy`.
         let plain = |path: PathBuf| if path.is_absolute() { clean(&path) } else { path };

@@ -124,7 +124,7 @@ pub(crate) fn ids(
             Namespace::Private | Namespace::Host => None,
         });
     // Folders of the host's are given to a number that is known before.
-    let is_hosts = |mount: &Mount| match mounts::volume(container, mount) {
+    let is_hosts = |mount: &Mount| match mounts::volume(&node.volumes, container, mount) {
         Some(name) => node.volumes.is_to_be_bound(&name, mount),
         None => mount.r#type() == MountType::Bind,
     };

@@ -270,7 +270,11 @@ impl Volumes {
     }
 
     fn folders(&self) -> Result<BTreeSet<String>, VolumeError> {
-        folders(&self.dir).map_err(|source| VolumeError::Files { path: self.dir.clone(), source })
+        Ok(self.entries()?.into_iter().filter(|entry| !is_hidden(entry)).collect())
+    }
+
+    fn entries(&self) -> Result<BTreeSet<String>, VolumeError> {
+        entries(&self.dir).map_err(|source| VolumeError::Files { path: self.dir.clone(), source })
     }
 
     /// The one of that name.
@@ -307,7 +311,7 @@ impl Volumes {
     pub(crate) fn remove(
         &self,
         name: &str,
-        users: impl FnOnce() -> Vec<String>,
+        users: impl FnOnce() -> Result<Vec<String>, VolumeError>,
     ) -> Result<(), VolumeError> {
         // Others may still be there, of which something could not be taken away.
         let gone = loop {
@@ -320,7 +324,7 @@ impl Volumes {
         {
             let _changing = self.changing();
             self.find(name)?;
-            let users = users();
+            let users = users()?;
             if !users.is_empty() {
                 return Err(VolumeError::InUse { name: name.to_owned(), users });
             }
@@ -348,20 +352,19 @@ impl Volumes {
 
 /// The names of those that are no container's own.
 fn list(dir: &Path) -> io::Result<BTreeSet<String>> {
-    let mut names = folders(dir)?;
-    names.retain(|name| !is_anonymous(name));
+    let mut names = entries(dir)?;
+    names.retain(|name| !is_hidden(name) && !is_anonymous(name));
     Ok(names)
 }
 
-fn folders(dir: &Path) -> io::Result<BTreeSet<String>> {
-    let mut names = BTreeSet::new();
-    for entry in fs::read_dir(dir)? {
-        let Ok(name) = entry?.file_name().into_string() else { continue };
-        if !name.starts_with(GONE) {
-            names.insert(name);
-        }
-    }
-    Ok(names)
+fn entries(dir: &Path) -> io::Result<BTreeSet<String>> {
+    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().into_string().ok()));
+    names.filter_map(Result::transpose).collect()
+}
+
+/// It lies among the volumes and is none.
+fn is_hidden(entry: &str) -> bool {
+    entry.starts_with('.')
 }
 
 /// Docker's rule.
@@ -432,20 +435,20 @@ mod tests {
         let all: Vec<_> = all.iter().map(|one| (one.name.as_str(), one.is_anonymous)).collect();
         assert_eq!(all, [(anonymous.as_str(), true), ("data", false)]);
 
-        let used = volumes.remove("data", || vec!["web".to_owned(), "app_db.1".to_owned()]);
+        let used = volumes.remove("data", || Ok(vec!["web".to_owned(), "app_db.1".to_owned()]));
         let words = "volume data is in use by web, app_db.1; remove what uses it first";
         assert_eq!(used.unwrap_err().to_string(), words);
         let names = volumes.names();
-        volumes.remove("data", Vec::new).unwrap();
+        volumes.remove("data", || Ok(Vec::new())).unwrap();
         assert!(!volumes.path("data").exists() && names.borrow().is_empty());
         for missing in ["data", "..", ".", ""] {
-            let missing = volumes.remove(missing, Vec::new);
+            let missing = volumes.remove(missing, || Ok(Vec::new()));
             assert!(matches!(missing, Err(VolumeError::Missing(_))), "{missing:?}");
         }
         // Nobody's, of which something could not be taken away.
         let left = [0, 1, 2, 3, 4, 5].map(|n| dir.path().join(format!("volumes/.gone-{n}")));
         left.iter().for_each(|left| fs::create_dir_all(left.join("files")).unwrap());
-        volumes.remove(&anonymous, Vec::new).unwrap();
+        volumes.remove(&anonymous, || Ok(Vec::new())).unwrap();
         left.iter().for_each(|left| fs::remove_dir_all(left).unwrap());
         assert_eq!(fs::read_dir(dir.path().join("volumes")).unwrap().count(), 0);
 

@@ -69,7 +69,7 @@ pub(super) struct Inheritance {
 }
 
 /// Hands over the files of the first lineage that is here and that nobody is writing to. Others stay as they are: the slot
-/// may go back to them.
+/// may go back to them. Who starts beside another has that one's volumes too, as it has those with a name.
 ///
 /// # Errors
 /// Something is there and can't be handed over: an attempt without it would seem to have lost it.
@@ -97,7 +97,9 @@ pub(super) async fn take_over(
     };
     let ended: Vec<&Predecessor> =
         here.iter().filter(|(_, status)| gives(status)).map(|(one, _)| *one).collect();
-    for older in &ended {
+    let mut others = here.iter().filter(|(_, status)| status.lineage != NO_LINEAGE);
+    let beside = others.find(|_| lineage.is_none()).map(|(one, _)| *one);
+    for older in beside.iter().chain(&ended) {
         let (volumes, from, to) = (node.clone(), older.task_id.clone(), task.id.clone());
         let handed_over =
             tokio::task::spawn_blocking(move || volumes.volumes.hand_over(&from, &to)).await;
@@ -119,15 +121,15 @@ pub(super) async fn take_over(
         // Of another spec or image, or older still.
         node.images.remove_snapshot(&older.task_id).await.map_err(files)?;
     }
-    let runs = here.iter().any(|(one, status)| one.beside || status.state() == TaskState::Running);
-    let afresh = match lineage.and(ended.first().copied()).or(task.predecessors.first()) {
+    let last = beside.or(lineage.and(ended.first().copied())).or(task.predecessors.first());
+    let afresh = match last {
         _ if goes_on => "",
         None => "",
-        Some(_) if lineage.is_none() && runs => "new files: the task before runs still",
         Some(last) if node.statuses.status(&last.task_id).is_none() => {
             "new files: the ones before are on another node"
         }
         Some(last) if !last.same_spec => "new files: the spec is another",
+        Some(_) if beside.is_some() => "new files: the task before runs still",
         Some(_) if had_layer => "new files: the image is another",
         Some(_) => "new files: the ones before are gone",
     };

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{TaskSpec, TaskState, UpdateOrder};
+use shoal_proto::v1::{TaskSpec, TaskState};
 
 use crate::store::{Companion, Service, ServiceMode, Slot, Store, Task};
 
@@ -161,16 +161,14 @@ pub(crate) fn lost<'a>(store: &Store, task: &'a Task) -> Option<&'a str> {
     task.companions.iter().find(|one| !is_there(one)).map(|one| one.service.as_str())
 }
 
-/// Whether the volumes of one that has ended are still those of its service. The next of its slot takes them over on the
-/// same node, unless both run at once. Each run of a job has others.
+/// Whether the volumes of one that has ended are still those of its service. The next of its slot has them on the
+/// same node. Each run of a job has others.
 fn are_taken_over(store: &Store, task: &Task, ended: &Companion) -> bool {
     let Some(service) = store.service_by_name(&ended.service) else { return false };
-    let mut updates = [&service.spec.update, &service.spec.rollback].into_iter().flatten();
-    let starts_first = updates.any(|one| one.order() == UpdateOrder::StartFirst);
     let Some(next) = heir(store, task, ended) else { return false };
     let is_of_run = |ended: &Arc<Task>| ended.job_iteration == next.job_iteration;
     let goes_on = !service.is_job() || store.task(ended.task).is_some_and(is_of_run);
-    next.id == ended.task || (next.node == task.node && !starts_first && goes_on)
+    next.id == ended.task || (next.node == task.node && goes_on)
 }
 
 /// What a task waits for whose companions have no container yet, in words. One that has no place yet has

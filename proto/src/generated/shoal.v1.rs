@@ -2208,8 +2208,8 @@ pub struct Predecessor {
     pub task_id: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub same_spec: bool,
-    /// The task starts first, beside this one. If this ends by itself meanwhile, its files are for
-    /// another of its own spec.
+    /// The task starts first, beside this one. Both have its anonymous volumes. If this ends by
+    /// itself meanwhile, its writable layer is for another of its own spec.
     #[prost(bool, tag = "3")]
     pub beside: bool,
 }

@@ -66,6 +66,25 @@ fn a_source_stays_within_a_writable_one_however_they_are_spelled() {
     lab.judge();
 }
 
+/// Another replica lets a device that it may have and a link to one of the host's change places.
+#[test]
+fn a_device_is_the_one_that_was_looked_at() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["app"]);
+    let (outer, device) = (format!("{text}/app:/app"), format!("{text}/app/own:/dev/x"));
+    assert_eq!(lab.run(&["-v", &outer], &["mknod", "/app/own", "c", "1", "3"]).code, 0);
+    symlink("/dev/zero", share.join("app/link")).unwrap();
+    lab.start(
+        "other",
+        &["-v", &outer],
+        &["attacker", "swap", "/app/own", "/app/link", "1000000000"],
+    );
+    let number = || lab.run(&["-v", &outer, "--device", &device], &["stat", "-c%t:%T", "/dev/x"]);
+    let got = (0..3 * lab.starts()).map(|_| number().stdout).find(|number| number == "1:5\n");
+    lab.tried("a device that becomes a link", got);
+    lab.judge();
+}
+
 #[test]
 fn a_part_of_a_volume_leads_to_no_other() {
     let Some(lab) = Lab::open() else { return };

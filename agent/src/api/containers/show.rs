@@ -372,7 +372,7 @@ fn mounts(
     // What can't be mounted was refused before there was a container.
     let mounts = container::wanted(spec, image).unwrap_or_default().into_iter();
     let shown = mounts.map(|mount| {
-        let name = container::volume(id, &mount);
+        let name = container::volume(&node.volumes, id, &mount);
         let kind = match mount.r#type() {
             MountType::Volume => "volume",
             MountType::Bind => "bind",

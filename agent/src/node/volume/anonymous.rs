@@ -1,22 +1,27 @@
 //! Volumes without a name. Each was made for one container, and is called after it and the place that it has there.
-//! The next in its slot takes it over; else it goes with the last container that has it.
+//! The next ones in its slot inherit it under that name, also while the first still runs. It goes with the last container
+//! that has it.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::os::unix::fs::symlink;
 
 use shoal_image::Digest;
 
-use super::{VolumeError, Volumes, folders};
+use super::{VolumeError, Volumes};
 
 /// Where the container has it that a volume without a name was made for.
 pub(super) const TARGET: &str = "target.json";
 /// Beside the volume's files: one for each container that has it, whether that runs or not.
 const USERS: &str = "users";
+/// Before the name that an heir's own volume would have: a link to the one that it has instead.
+const INHERITED: &str = ".inherited-";
 /// Digits that tell a container's own volumes apart.
 const PLACE: usize = 16;
 
 impl Volumes {
-    /// The name of a container's own volume at that path: the same at each of its starts.
+    /// The name of a volume that is made for a container at that path: the same at each of its starts.
     pub(crate) fn anonymous(container: &str, target: &str) -> String {
         let place = Digest::of(target.as_bytes());
         format!("{container}-{}", &place.hex()[..PLACE])
@@ -29,30 +34,54 @@ impl Volumes {
         (is_place && container.parse::<shoal_proto::TaskId>().is_ok()).then_some(container)
     }
 
-    /// The volumes that were made for a container, or that it has taken over, each with its place there.
+    /// The name of a container's own volume at that path, which it may have inherited.
+    pub(crate) fn own_at(&self, container: &str, target: &str) -> String {
+        let name = Self::anonymous(container, target);
+        self.inherited(&name).unwrap_or(name)
+    }
+
+    fn inherited(&self, instead_of: &str) -> Option<String> {
+        let name = fs::read_link(self.dir.join(format!("{INHERITED}{instead_of}"))).ok()?;
+        name.into_os_string().into_string().ok()
+    }
+
+    /// The volumes that were made for each container, or that it has inherited.
+    ///
+    /// # Errors
+    /// The folder can't be read.
+    pub(crate) fn by_owner(&self) -> Result<BTreeMap<String, Vec<String>>, VolumeError> {
+        let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for entry in self.entries()? {
+            let (own, name) = match entry.strip_prefix(INHERITED) {
+                Some(own) => (own, self.inherited(own).filter(|name| self.folder(name).exists())),
+                None => (entry.as_str(), Some(entry.clone())),
+            };
+            if let Some((owner, name)) = Self::owner(own).zip(name) {
+                all.entry(owner.to_owned()).or_default().push(name);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Those of one container, each with its place there.
     pub(crate) fn own(&self, container: &str) -> io::Result<Vec<(String, String)>> {
-        let names = folders(&self.dir)?.into_iter();
-        let own = names.filter(|name| Self::owner(name) == Some(container));
-        let placed = own.map(|name| {
+        let own = self.by_owner().map_err(io::Error::other)?.remove(container);
+        let placed = own.into_iter().flatten().map(|name| {
             let target = fs::read(self.dir.join(&name).join(TARGET))?;
             Ok::<_, io::Error>((name, serde_json::from_slice(&target)?))
         });
         placed.collect()
     }
 
-    /// Gives a container's own volumes to another, which has none at the same places.
+    /// Makes a container's own volumes another's too, where that has none at the same places.
     pub(crate) fn hand_over(&self, from: &str, to: &str) -> io::Result<()> {
         let _changing = self.changing();
-        let prefix = format!("{from}-");
-        for name in folders(&self.dir)?.iter().filter(|name| is_anonymous(name)) {
-            let Some(place) = name.strip_prefix(&prefix) else { continue };
-            let new = self.dir.join(format!("{to}-{place}"));
-            if !new.exists() {
-                fs::rename(self.dir.join(name), &new)?;
-                let user = |container: &str| new.join(USERS).join(container);
-                if user(from).exists() {
-                    fs::rename(user(from), user(to))?;
-                }
+        for name in self.by_owner().map_err(io::Error::other)?.remove(from).unwrap_or_default() {
+            let own = format!("{to}{}", &name[name.len() - PLACE - 1..]);
+            if self.inherited(&own).is_none() && !self.folder(&own).exists() {
+                // First, so that no link leads to what may go.
+                self.write_user(&name, to)?;
+                symlink(&name, self.dir.join(format!("{INHERITED}{own}")))?;
             }
         }
         Ok(())
@@ -64,6 +93,10 @@ impl Volumes {
             return Ok(());
         }
         let _changing = self.changing();
+        self.write_user(name, container)
+    }
+
+    fn write_user(&self, name: &str, container: &str) -> io::Result<()> {
         let users = self.dir.join(name).join(USERS);
         // Without the volume, which may just have gone with its last container, there is no place for them.
         match fs::create_dir(&users) {
@@ -84,14 +117,19 @@ impl Volumes {
     /// # Errors
     /// The first that can't be taken away; the others are.
     pub(crate) fn leave(&self, container: &str, removes: bool) -> Result<(), VolumeError> {
+        let links = format!("{INHERITED}{container}-");
+        let entries = self.entries()?;
         let mut left = Ok(());
-        for name in self.folders()?.iter().filter(|name| is_anonymous(name)) {
+        for link in entries.iter().filter(|entry| entry.starts_with(&links)) {
+            left = left.and(fs::remove_file(self.dir.join(link)).map_err(self.failed(link)));
+        }
+        for name in entries.iter().filter(|name| is_anonymous(name)) {
             let was_noted = fs::remove_file(self.dir.join(name).join(USERS).join(container));
             let was_its = was_noted.is_ok() || Self::owner(name) == Some(container);
             if !was_its || !removes {
                 continue;
             }
-            match self.remove(name, || self.users(name)) {
+            match self.remove(name, || Ok(self.users(name))) {
                 Err(VolumeError::InUse { .. } | VolumeError::Missing(_)) => {}
                 removed => left = left.and(removed),
             }
@@ -122,9 +160,30 @@ mod tests {
         volumes.hand_over(&first, &next).unwrap();
         let mut own = volumes.own(&next).unwrap();
         own.sort_by(|one, other| one.1.cmp(&other.1));
-        let expected = ["/data", "/log"].map(|path| (Volumes::anonymous(&next, path), path.into()));
+        let expected =
+            ["/data", "/log"].map(|path| (Volumes::anonymous(&first, path), path.into()));
         assert_eq!(own, expected);
-        assert!(volumes.own(&first).unwrap().is_empty());
+        assert_eq!(volumes.own(&first).unwrap().len(), 2, "it may run still");
+    }
+
+    #[test]
+    fn an_heir_hands_on_what_it_has_inherited_and_keeps_what_it_got_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
+        let ids = [7, 8, 9, 10].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
+        let [first, second, third, other] = ids.each_ref().map(String::as_str);
+        for maker in [first, other] {
+            volumes.provide(&volumes.own_at(maker, "/data"), &Mount::default(), maker).unwrap();
+        }
+        volumes.hand_over(first, second).unwrap();
+        volumes.leave(first, true).unwrap();
+        [second, other].iter().for_each(|from| volumes.hand_over(from, third).unwrap());
+        [second, other].iter().for_each(|gone| volumes.leave(gone, true).unwrap());
+        let all: Vec<String> = volumes.all().unwrap().into_iter().map(|one| one.name).collect();
+        assert_eq!(all, [Volumes::anonymous(first, "/data")]);
+        assert_eq!(volumes.own_at(third, "/data"), all[0]);
+        volumes.leave(third, true).unwrap();
+        assert_eq!(fs::read_dir(dir.path().join("volumes")).unwrap().count(), 0);
     }
 
     #[test]
@@ -137,13 +196,13 @@ mod tests {
         volumes.provide(&name, &Mount::default(), first).unwrap();
         [first, backup].iter().for_each(|user| volumes.note_user(&name, user).unwrap());
         volumes.hand_over(first, next).unwrap();
-        let is_there = || volumes.path(&Volumes::anonymous(next, "/data")).exists();
+        let is_there = || volumes.path(&name).exists();
         for (container, removes, expected) in [
             (first, true, true),
             (other, true, true),
             (next, true, true),
             (backup, false, true),
-            (next, true, false),
+            (first, true, false),
         ] {
             volumes.leave(container, removes).unwrap();
             assert_eq!(is_there(), expected, "{container}");

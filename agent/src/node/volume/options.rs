@@ -161,7 +161,7 @@ mod tests {
         assert!(provide("hand", &bound(&folders[1])).unwrap_err().contains("by hand"));
         let plain = Mount { volume: Some(VolumeOptions::default()), ..Mount::default() };
         assert_eq!(provide("hand", &plain).unwrap(), folders[0]);
-        volumes.remove("hand", Vec::new).unwrap();
+        volumes.remove("hand", || Ok(Vec::new())).unwrap();
         assert!(folders[0].exists(), "what is bound is not the volume's to remove");
     }
 }

@@ -151,7 +151,7 @@ fn whoever_has_anothers_volumes_goes_where_they_are_and_outlives_the_other() {
     let (next, elsewhere) = place(&leader, "t_app.1");
     assert!(next != app && elsewhere != node && place(&leader, "t_data.1").1 == elsewhere);
 
-    // Both run at once, and each has volumes of its own.
+    // Both run at once, with the same volumes.
     let mut update = UpdateConfig::default();
     update.set_order(UpdateOrder::StartFirst);
     declared(&mut spec, "data").update = Some(update);
@@ -159,7 +159,7 @@ fn whoever_has_anothers_volumes_goes_where_they_are_and_outlives_the_other() {
     leader.deploy(&spec);
     leader.settle();
     leader.assert_as_wanted("start first");
-    assert_ne!(place(&leader, "t_app.1").0, next, "it has the new ones");
+    assert_eq!(place(&leader, "t_app.1").0, next, "it goes on");
 }
 
 #[test]
