@@ -30,12 +30,15 @@ const TUPLE_PROTOCOL: u16 = 2;
 const IPV4_SOURCE: u16 = 1;
 const IPV6_SOURCE: u16 = 3;
 const PROTOCOL_NUMBER: u16 = 1;
+const DESTINATION_PORT: u16 = 3;
 /// Of a filter: which parts of the reply's tuple it is about, and that this is its sender.
 const REPLY_FLAGS: u16 = 2;
 const BY_SOURCE: u32 = 1;
 const UDP: u8 = 17;
 /// `IPS_SEEN_REPLY`: somebody has answered.
 const ANSWERED: u32 = 1 << 1;
+/// `IPS_SRC_NAT`: its sender is seen as another.
+const MASQUERADED: u32 = 1 << 4;
 /// `IPS_DST_NAT`: it was led there by a service's address or a published port.
 const LED_THERE: u32 = 1 << 5;
 
@@ -50,6 +53,8 @@ pub(crate) struct Flow {
     pub(crate) is_answered: bool,
     /// By a service's address or a published port.
     pub(crate) is_led: bool,
+    /// The node's port, where it has left under the node's address.
+    pub(crate) left_by: Option<u16>,
 }
 
 pub(crate) struct Conntrack(Socket);
@@ -159,13 +164,16 @@ fn source(tuple: &[u8]) -> Option<IpAddr> {
 fn flow(body: &[u8]) -> Option<(Flow, &[u8])> {
     let status = u32::from_be_bytes(find(body, STATUS)?.try_into().ok()?);
     let (name, reply) = (find(body, TUPLE_ORIGINAL)?, find(body, TUPLE_REPLY)?);
-    let protocol = find(find(reply, TUPLE_PROTOCOL)?, PROTOCOL_NUMBER)?;
+    let transport = find(reply, TUPLE_PROTOCOL)?;
+    let protocol = find(transport, PROTOCOL_NUMBER)?;
+    let port = find(transport, DESTINATION_PORT).and_then(|port| port.try_into().ok());
     let flow = Flow {
         from: source(name)?,
         to: source(reply)?,
         is_udp: protocol == [UDP],
         is_answered: status & ANSWERED != 0,
         is_led: status & LED_THERE != 0,
+        left_by: port.map(u16::from_be_bytes).filter(|_| status & MASQUERADED != 0),
     };
     Some((flow, name))
 }
@@ -211,6 +219,7 @@ mod tests {
             is_udp: true,
             is_answered: true,
             is_led: true,
+            left_by: None,
         };
         assert_eq!(found, [(flow, tuple(CLIENT)), (flow, tuple(CLIENT))]);
     }

@@ -199,7 +199,7 @@ impl PublishedPort {
         (self.protocol, self.published, self.at())
     }
 
-    fn at(&self) -> Option<IpAddr> {
+    pub(crate) fn at(&self) -> Option<IpAddr> {
         self.host_ip.filter(|ip| !ip.is_unspecified())
     }
 

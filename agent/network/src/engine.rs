@@ -222,6 +222,7 @@ impl Engine {
         applied.host.dns.clone_from(proxy.moved());
         drop(proxy);
         applied.host.taken = self.tell_taken(&answering, &ports, &applied.led);
+        applied.host.reserved = sysctl::reserved_ports();
         let lacks_port = !ports.is_empty() || applied.host.dns.values().any(Option::is_none);
         applied.next_try = lacks_port.then(|| Instant::now() + TRY);
         let views = View::all(&answering, &marks, &applied.host);

@@ -3,6 +3,8 @@
 //! its endpoint leaves, and every one when its container is gone: the next packet finds another endpoint.
 //! So a client whose node has died is served by its own second try, and one with an open connection is told
 //! that it is over (RFC 9293, section 3.10.7.1) and does not wait in vain.
+//!
+//! A flow that has left by a port which is published later is forgotten too: it would get what clients send there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -32,6 +34,10 @@ pub(crate) struct Places {
     containers: BTreeSet<IpAddr>,
     /// Those of them on nodes that the managers have not heard of.
     silent: BTreeSet<IpAddr>,
+    /// As [`SourcePorts::published`](crate::masquerade::SourcePorts::published).
+    published: BTreeSet<u16>,
+    /// As [`SourcePorts::own`](crate::masquerade::SourcePorts::own).
+    own_ports: BTreeSet<(IpAddr, u16)>,
 }
 
 impl Places {
@@ -52,7 +58,10 @@ impl Places {
             [Some(IpAddr::V4(*address)), second].into_iter().flatten()
         });
         let own = views.iter().flat_map(|view| &view.own).copied();
+        let ports = || views.iter().map(|view| &view.source_ports);
         Self {
+            published: ports().flat_map(|ports| &ports.published).copied().collect(),
+            own_ports: ports().flat_map(|ports| &ports.own).copied().collect(),
             subnets: networks().map(|network| network.subnet).collect(),
             gateways: networks().map(|network| network.gateway).collect(),
             endpoints: views.iter().flat_map(|view| &view.endpoints).copied().collect(),
@@ -63,13 +72,23 @@ impl Places {
 
     /// Where flows may lead to that must not any more.
     fn lost_since(&self, before: &Self) -> Look {
-        if self.subnets != before.subnets {
+        if self.subnets != before.subnets || !self.published.is_subset(&before.published) {
             return Look::All;
         }
         let left = before.endpoints.difference(&self.endpoints);
         let gone = before.containers.difference(&self.containers);
         let lost = left.chain(gone).chain(self.silent.difference(&before.silent));
         Look::At(lost.copied().collect())
+    }
+
+    /// Whether a container's flow has a port that is another's. An open connection has had it first, and is with one client.
+    fn is_shadowed_by(&self, flow: &Flow) -> bool {
+        let Some(port) = flow.left_by.filter(|port| self.published.contains(port)) else {
+            return false;
+        };
+        (flow.is_udp || !flow.is_answered)
+            && self.subnets.iter().any(|subnet| subnet.contains(&flow.from))
+            && !self.own_ports.contains(&(flow.from, port))
     }
 
     /// Whether a flow that was led to that address stays.
@@ -140,10 +159,9 @@ struct State {
 }
 
 impl State {
-    /// Others than those that were led somewhere are nobody's affair.
     fn keep(&self, flow: &Flow) -> bool {
         if !flow.is_led {
-            return true;
+            return !self.places.is_shadowed_by(flow);
         }
         let is_gone = self.given_up.contains(&flow.to)
             || self.gone.iter().any(|subnet| subnet.contains(&flow.to));
@@ -321,6 +339,7 @@ mod tests {
             endpoints: set(&[5, 9]),
             containers: set(&[5, 6, 7, 9]),
             silent: set(&[7, 9]),
+            ..Places::default()
         };
         let gone = BTreeSet::from(["10.9.0.0/24".parse().unwrap()]);
         State { look: Look::default(), places, gone, given_up: set(&[9]), is_whole: true }
@@ -349,7 +368,14 @@ mod tests {
             ([172, 17, 0, 2], false, true, false),
         ] {
             let to = address.into();
-            let flow = Flow { from: [9, 9, 9, 9].into(), to, is_udp, is_answered, is_led: true };
+            let flow = Flow {
+                from: [9, 9, 9, 9].into(),
+                to,
+                is_udp,
+                is_answered,
+                is_led: true,
+                left_by: None,
+            };
             assert_eq!(!state().keep(&flow), is_forgotten, "{flow:?}");
             // Nobody has led it there: an answer from elsewhere would be a surprise.
             assert!(state().keep(&Flow { is_led: false, ..flow }), "{flow:?}");

@@ -17,6 +17,7 @@ mod flows;
 mod guard;
 mod iptables;
 mod link;
+mod masquerade;
 mod name;
 mod nft;
 mod overlay;

@@ -1,14 +1,24 @@
 //! From a [`View`] to the rules of one nftables table, as the text of one transaction. Lookups are by
 //! map: what a packet costs does not grow with the number of services.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{Display, Write as _};
-use std::net::{IpAddr, Ipv4Addr};
+mod balance;
+mod chains;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
+
+use crate::masquerade::{NFS_CLIENTS, NFS_SERVERS, SourcePorts};
 use crate::name::{Names, hardware_address};
 use crate::overlay;
-use crate::sticky;
-use crate::view::{Balanced, Device, Family, Front, Others, Range, View};
+use crate::view::{Device, Family, Others, Range, View};
+use balance::Balance;
+use chains::{
+    ARRIVING, BETWEEN_NODES, CHAINS, FROM_NODES, IDLE_PORTS, NEIGHBOURS, NO_IPV6, NOT_LINK_LOCAL,
+    OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM, STRANGE_ERRORS, STRANGERS, TOLD_APART, UNSPECIFIED,
+    WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS, WRAPPED_BY_PROGRAMS, WRAPPED_IN, WRAPPED_OUT,
+};
 
 /// The rules of a table for each family of addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,7 +84,13 @@ struct Part {
     place: &'static str,
 }
 
-const PARTS: [Part; 7] = [
+const PARTS: [Part; 8] = [
+    Part {
+        name: "own_ports",
+        head: "set own_ports",
+        kind: "ADDRESS . inet_service",
+        place: "OWN_PORTS_PLACE",
+    },
     Part { name: "vips", head: "map vips", kind: "ADDRESS : verdict", place: "VIPS_PLACE" },
     Part {
         name: "published",
@@ -210,8 +226,8 @@ fn table(names: &Names, view: &View) -> Table {
     set(&mut text, "map gateway_of", "ADDRESS : ADDRESS; flags interval", &gateway_of);
     let strangers = closed(&mut text, &view.closed);
     text.push_str(CHAINS_PLACE);
-    let [vips, published, published_at, at_home, crowding, refused, refused_at] = PARTS;
-    let places = [&vips, &published, &published_at, &crowding, &refused, &refused_at];
+    let [own_ports, vips, published, published_at, at_home, crowding, refused, refused_at] = PARTS;
+    let places = [&own_ports, &vips, &published, &published_at, &crowding, &refused, &refused_at];
     places.iter().for_each(|part| text.push_str(part.place));
     let mut homes = Vec::new();
     let mut chains = CHAINS.to_owned() + IDLE_PORTS + ARRIVING;
@@ -237,8 +253,8 @@ fn table(names: &Names, view: &View) -> Table {
         (from_nodes, told_apart) = (FROM_NODES, TOLD_APART);
         own_address = others.own.to_string();
     }
-    let (neighbours, link_local) = match family {
-        Family::V4 => ("", ""),
+    let (neighbours, no_address) = match family {
+        Family::V4 => ("", UNSPECIFIED),
         Family::V6 => (NEIGHBOURS, NOT_LINK_LOCAL),
     };
     let chains = chains
@@ -253,7 +269,9 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("    NEIGHBOURS\n", neighbours)
         .replace("    BETWEEN_NODES\n", between_nodes)
         .replace("    WITHOUT_NAMES\n", &without_names(view))
-        .replace("LINK_LOCAL", link_local)
+        .replace("NO_ADDRESS", no_address)
+        .replace("NFS_SERVERS", &NFS_SERVERS.map(|port| port.to_string()).join(", "))
+        .replace("NFS_CLIENTS", &ports(&NFS_CLIENTS))
         .replace("ANCHOR", &anchor)
         .replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())
@@ -266,11 +284,19 @@ fn table(names: &Names, view: &View) -> Table {
     text.push_str(&chains);
     text.push_str("}\n");
     let frame = family.words(&text);
-    let Balance { chains, vips, published, published_at } = balance;
+    let Balance { mut chains, vips, published, published_at } = balance;
+    let SourcePorts { range, own, .. } = &view.source_ports;
+    let leave = format!("meta l4proto {{ tcp, udp, sctp }} masquerade to :{}", ports(range));
+    chains.push(("source_ports".to_owned(), leave));
+    let own_ports = own.iter().map(|(address, port)| format!("{address} . {port}")).collect();
     let crowding = view.crowding.iter().map(ToString::to_string).collect();
     let (refused, refused_at) = self::refused(view);
-    let parts = [vips, published, published_at, homes, crowding, refused, refused_at];
+    let parts = [own_ports, vips, published, published_at, homes, crowding, refused, refused_at];
     Table { family, table, frame, chains, parts, own: view.own.clone() }
+}
+
+fn ports(range: &RangeInclusive<u16>) -> String {
+    format!("{}-{}", range.start(), range.end())
 }
 
 /// Ports that lead nowhere: those at all addresses, and those at one.
@@ -347,31 +373,6 @@ fn guard(names: &Names, view: &View, table: &str) -> String {
         .replace("WRAPPED", &format!("{:#x}", overlay::WRAPPED))
 }
 
-/// Where no network has IPv6, containers send none: not by the addresses that each link has for itself
-/// either, which the host answers at. Clients of published ports may.
-const NO_IPV6: &str = r#"  chain no_ipv6 {
-    type filter hook prerouting priority raw; policy accept;
-    iifname "VETHS" drop
-  }
-  chain input {
-    type filter hook input priority filter - 1; policy accept;
-    goto idle_ports
-  }
-"#;
-
-/// The proxy has published ports open, so that nobody takes them. Where one leads nowhere, clients are told so as by a
-/// port that is closed, and not let in and dropped. What they have open already goes on.
-const IDLE_PORTS: &str = r#"  chain idle_ports {
-    tcp flags & (fin | syn | rst | ack) != syn accept
-    meta l4proto . th dport @refused goto refuse
-    FAMILY daddr . meta l4proto . th dport @refused_at goto refuse
-  }
-  chain refuse {
-    meta l4proto tcp reject with tcp reset
-    reject
-  }
-"#;
-
 /// Devices that forwarded nothing before containers needed it; returns the rules that keep it so.
 fn closed(text: &mut String, devices: &[Device]) -> &'static str {
     if devices.is_empty() {
@@ -384,171 +385,6 @@ fn closed(text: &mut String, devices: &[Device]) -> &'static str {
     set(text, "set bridges", "ifname . ifname", &bridges.collect::<Vec<_>>());
     STRANGERS
 }
-
-/// What is neither from nor to containers, and was not forwarded before there were any. What stays on a bridge
-/// comes by here too, where the host has its frames filtered (br_netfilter).
-const STRANGERS: &str = "    iifname . oifname @bridges accept
-    iifname @closed oifname @closed drop\n";
-
-/// What every table has. Established flows keep the translation that they began with. An internal network
-/// has nothing of the node's but names: of what is translated, only questions for them lead to a gateway. What comes in is
-/// looked at before other firewalls drop what they do not know: a port that leads nowhere is to say so beside them too.
-const CHAINS: &str = r#"
-  chain prerouting {
-    type nat hook prerouting priority dstnat; policy accept;
-    meta l4proto { tcp, udp } th dport 53 FAMILY saddr . FAMILY daddr @same_network dnat FAMILY to FAMILY daddr map @dns
-    FAMILY saddr . FAMILY daddr @same_network FAMILY daddr vmap @vips
-    fib daddr type local FAMILY daddr . meta l4proto . th dport vmap @published_at
-    fib daddr type local meta l4proto . th dport vmap @published
-  }
-  chain output {
-    type nat hook output priority -100; policy accept;
-    FAMILY daddr vmap @vips
-  }
-  chain postrouting {
-    type nat hook postrouting priority srcnat; policy accept;
-    FAMILY saddr . FAMILY daddr @own snat FAMILY to FAMILY saddr map @gateway_of
-    FAMILY saddr @subnets FAMILY daddr != @subnets masquerade
-  }
-  chain input {
-    type filter hook input priority filter - 1; policy accept;
-    BETWEEN_NODES
-    STRANGE_ERRORS
-    iifname "VETHS" TROUBLE ct state != { established, related } drop
-    NEIGHBOURS
-    ct state new FAMILY saddr @crowding drop
-    FAMILY daddr @gateways iifname "lo" goto idle_ports
-    FAMILY daddr @gateways FAMILY saddr . FAMILY daddr != @same_network drop
-    WITHOUT_NAMES
-    FAMILY saddr @internal goto from_internal
-    goto idle_ports
-  }
-  chain from_internal {
-    ct state established,related accept
-    FAMILY daddr @gateways ct status dnat accept
-    ECHO accept
-    drop
-  }
-  chain forward {
-    type filter hook forward priority filter; policy accept;
-    WRAPPED_BY_CONTAINERS
-    WRAPPED_BY_OTHERS
-    ct state established accept
-    STRANGE_ERRORS
-    ct state related accept
-    FAMILY saddr @crowding drop
-    FAMILY daddr @crowding drop
-    FROM_NODES
-    oifname "ANCHOR" meta l4proto tcp reject with tcp reset
-    oifname "ANCHOR" reject with UNREACHABLE
-    FAMILY saddr @internal FAMILY saddr . FAMILY daddr != @same_network drop
-    FAMILY daddr @subnets ct status dnat accept
-    FAMILY saddr . FAMILY daddr @same_network accept
-    FAMILY daddr @subnets drop
-    FAMILY saddr @subnets accept
-    STRANGERS
-  }
-"#;
-
-/// Where there are other nodes. Connections from where this node has no way to by itself are marked with the one that
-/// they came by, and their replies go back by it: clients outside, and containers that only that node knows. The mark
-/// must not go on to the outer packet, which would follow it too. Each packet comes by here, most of them in vain: what
-/// they differ in comes first.
-const OVERLAY: &str = r#"
-  chain mark_connections {
-    type filter hook prerouting priority mangle; policy accept;
-    ct state new iifname "OVERLAY_DEVICE" fib saddr . iif oif missing ct mark set ether saddr map @senders
-    ct mark and MASK == MARKED ct direction reply iifname != "OVERLAY_DEVICE" meta mark set ct mark
-  }
-  chain clear_marks {
-    type filter hook postrouting priority mangle; policy accept;
-    oifname != "OVERLAY_DEVICE" accept
-    meta mark set 0
-    SENT_BY_A_PROGRAM meta mark set WRAPPED
-  }
-"#;
-
-/// A client may use one port of its own for connections by two nodes, which would look the same here: those
-/// of each node are a zone, and the container sees another port where two meet.
-const TOLD_APART: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr != @subnets \
-     ct original zone set ether saddr map @zones\n";
-
-/// There is no such user; a packet without a socket has none at all, and matches nothing.
-const SENT_BY_A_PROGRAM: &str = "meta skuid != 4294967295";
-
-/// What is sent between nodes is IPv4, whatever it holds. A node that asks this one for what runs there
-/// itself would take the reply as its own: it sees this one as its caller. Gateways are each node's: one
-/// that calls a service's address, which is routed to them, is seen by its own. A node that tries the way is
-/// answered by the same.
-const OVERLAY_V4: &str = r#"  chain by_a_detour {
-    type nat hook postrouting priority srcnat; policy accept;
-    oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @at_home snat FAMILY to OWN_ADDRESS
-    oifname "OVERLAY_DEVICE" FAMILY saddr @gateways snat FAMILY to OWN_ADDRESS
-  }
-  chain answer_back {
-    type route hook output priority mangle; policy accept;
-    icmp type echo-reply ct direction reply ct mark and MASK == MARKED meta mark set ct mark
-  }
-"#;
-
-/// What is between nodes comes from them alone; there is much of it, so it comes first.
-const BETWEEN_NODES: &str = "    udp dport OVERLAY_PORT FAMILY saddr @peers accept
-    udp dport OVERLAY_PORT drop\n";
-
-/// What is wrapped for another node is believed there, at each of its addresses and whether this one has anything
-/// to send it or not: only the kernel of a node wraps, never who sends by it.
-const WRAPPED_BY_CONTAINERS: &str =
-    "    udp dport OVERLAY_PORT iifname \"VETHS\" FAMILY daddr != @subnets drop\n";
-const WRAPPED_BY_PROGRAMS: &str = r#"
-  chain not_wrapped {
-    type filter hook output priority raw; policy accept;
-    udp dport OVERLAY_PORT oifname != "lo" SENT_BY_A_PROGRAM meta mark != WRAPPED drop
-    WRAPPED_OUT
-  }
-"#;
-/// Packets that hold others are not tracked: those in them are.
-const WRAPPED_OUT: &str = "    udp dport OVERLAY_PORT FAMILY daddr @peers notrack\n";
-
-/// An ICMP error speaks of a connection, and is taken for a part of it: a container's only of one that it has
-/// itself. Others would carry data out of internal networks, and end or slow down what is not theirs.
-const STRANGE_ERRORS: &str = "    iifname \"VETHS\" ct state related \
-     FAMILY saddr . ct original FAMILY saddr != @own FAMILY saddr . ct reply FAMILY saddr != @own drop\n";
-
-/// The same by hosts that this one relays for.
-const WRAPPED_BY_OTHERS: &str =
-    "    udp dport OVERLAY_PORT FAMILY daddr @peers FAMILY saddr != @peers drop\n";
-
-/// What another node has let pass.
-const FROM_NODES: &str =
-    "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY daddr @subnets accept\n";
-
-/// IPv6 asks with multicast packets from the containers' own addresses who has one (RFC 4861). There is
-/// nothing else on the link to a container: by that address it would pass as nobody's.
-const NEIGHBOURS: &str = "    \
-    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, nd-router-solicit } accept
-    iifname \"VETHS\" ip6 saddr { ::, fe80::/10 } drop\n";
-
-/// Before connections are tracked. A container sends from its own addresses alone: IPv6 has no rp_filter, and a host may
-/// have a loose one for all of its devices. Nor does a neighbour of the node send from a container's.
-const ARRIVING: &str = r#"
-  chain arriving {
-    type filter hook prerouting priority raw; policy accept;
-    iifname "VETHS" goto own_senders
-    WRAPPED_IN
-    TOLD_APART
-    FAMILY saddr @subnets iifname != "OVERLAY_DEVICE" goto own_senders
-  }
-  chain own_senders {
-    LINK_LOCALfib saddr . iif oif missing drop
-  }
-"#;
-/// What other nodes have wrapped. They send it to the address that they know this one by; behind a translation it comes
-/// to another.
-const WRAPPED_IN: &str =
-    "    udp dport OVERLAY_PORT FAMILY saddr @peers FAMILY daddr OWN_ADDRESS notrack accept
-    udp dport OVERLAY_PORT FAMILY saddr @peers fib daddr type local notrack\n";
-/// What each link has for itself.
-const NOT_LINK_LOCAL: &str = "ip6 saddr != { ::, fe80::/10 } ";
 
 /// The other nodes' addresses and the mark of each; returns what runs on each.
 fn nodes(text: &mut String, others: &Others, place: &str) -> Vec<String> {
@@ -579,68 +415,6 @@ fn set_of(text: &mut String, head: &str, kind: &str, elements: &[String]) {
         let _ = writeln!(text, "    elements = {{ {} }}", elements.join(", "));
     }
     text.push_str("  }\n");
-}
-
-/// Chains that spread new connections evenly over endpoints, and the maps that lead to them.
-#[derive(Default)]
-struct Balance {
-    /// Name and rule.
-    chains: Vec<(String, String)>,
-    vips: Vec<String>,
-    published: Vec<String>,
-    published_at: Vec<String>,
-}
-
-impl Balance {
-    fn of(view: &View) -> Self {
-        let mut balance = Self::default();
-        let family = view.family.words("FAMILY");
-        for Balanced { name, front, targets, sticky } in &view.balanced {
-            let (map, key, rule) = match front {
-                Front::Vip(vip) => {
-                    let to = spread(&family, targets, *sticky);
-                    (&mut balance.vips, vip.to_string(), format!("dnat {family} to {to}"))
-                }
-                Front::Port { address, protocol, published, target } => {
-                    let targets: Vec<String> =
-                        targets.iter().map(|address| format!("{address} . {target}")).collect();
-                    let to = spread(&family, &targets, *sticky);
-                    let rule = format!("meta l4proto {protocol} dnat {family} to {to}");
-                    let key = format!("{protocol} . {published}");
-                    match address {
-                        None => (&mut balance.published, key, rule),
-                        Some(at) => (&mut balance.published_at, format!("{at} . {key}"), rule),
-                    }
-                }
-            };
-            map.push(format!("{key} : goto {name}"));
-            balance.chains.push((name.clone(), rule));
-        }
-        balance
-    }
-}
-
-/// Buckets of clients at the least: the more, the more even.
-const BUCKETS: usize = 128;
-/// The same on all nodes.
-const SEED: &str = "0x5a10";
-
-/// Each new connection goes to the next target; or to the one that its client's address has.
-fn spread(family: &str, targets: &[impl Display], sticky: bool) -> String {
-    let (how, entries): (String, Vec<String>) = if sticky {
-        let buckets = BUCKETS.max((4 * targets.len()).next_power_of_two());
-        let bucket = |number| {
-            let target = &targets[sticky::choose(number, targets)?];
-            Some(format!("{number} : {target}"))
-        };
-        let how = format!("jhash {family} saddr mod {buckets} seed {SEED}");
-        (how, (0..buckets).filter_map(bucket).collect())
-    } else {
-        let numbered = targets.iter().enumerate();
-        let entries = numbered.map(|(number, target)| format!("{number} : {target}"));
-        (format!("numgen inc mod {}", targets.len()), entries.collect())
-    };
-    format!("{how} map {{ {} }}", entries.join(", "))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use crate::error::NetworkError;
@@ -37,6 +38,16 @@ fn conf(family: Family) -> &'static Path {
 
 fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
+}
+
+/// Those that the kernel gives no program by chance, since a service is to have them.
+pub(crate) fn reserved_ports() -> Vec<RangeInclusive<u16>> {
+    let range = |text: &str| {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        Some(first.parse().ok()?..=last.parse().ok()?)
+    };
+    let all = read(Path::new("/proc/sys/net/ipv4/ip_local_reserved_ports"));
+    all.split(',').filter_map(range).collect()
 }
 
 /// Turns routing on; whether it was off. What was before is kept in the state folder, for [`closed`] and

@@ -3,11 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 
 use crate::desired::{Desired, Endpoint, Network, OwnPort, Protocol, PublishedPort, Service};
 use crate::dns;
+use crate::masquerade::SourcePorts;
 use crate::overlay::Marks;
 
 /// A family of addresses.
@@ -35,6 +37,7 @@ pub(crate) struct View {
     pub(crate) crowding: BTreeSet<IpAddr>,
     /// Ports of the node that are open and lead nowhere; with no address: at all that the family has.
     pub(crate) refused: BTreeSet<OwnPort>,
+    pub(crate) source_ports: SourcePorts,
 }
 
 /// What an engine has found of its host.
@@ -51,6 +54,8 @@ pub(crate) struct Host {
     pub(crate) taken: BTreeSet<OwnPort>,
     /// Those that the proxy has open and that lead nowhere: at `0.0.0.0` and `::` they are of one family.
     pub(crate) idle: BTreeSet<OwnPort>,
+    /// Ports that the host keeps for services of its own.
+    pub(crate) reserved: Vec<RangeInclusive<u16>>,
     /// Other nodes that do not answer.
     pub(crate) gone: BTreeSet<Ipv4Addr>,
     /// The largest packets that get to other nodes, where that is less than usual.
@@ -231,7 +236,19 @@ impl View {
             (*protocol, *port, at.filter(|address| !address.is_unspecified()))
         });
         let (networks, refused) = (ranges.collect(), refused.collect());
-        Self { family, networks, own, balanced, endpoints, others, closed, crowding, refused }
+        let source_ports = SourcePorts::of(desired, &balanced, &host.reserved);
+        Self {
+            family,
+            networks,
+            own,
+            balanced,
+            endpoints,
+            others,
+            closed,
+            crowding,
+            refused,
+            source_ports,
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::desired::Protocol;
+use crate::masquerade::{NFS_CLIENTS, NFS_SERVERS, SourcePorts};
 use crate::name::{Names, hardware_address};
 use crate::overlay;
 use crate::view::{Device, Family, Front, Others, Range, View};
@@ -313,7 +314,8 @@ impl Writer<'_> {
         let (senders, veths) = (self.chains.named("SENDERS"), self.veths());
         self.add(Table::Raw, "PREROUTING", format!("-i {veths} -j {senders}"));
         let of_the_link: &[&str] = match self.view.family {
-            Family::V4 => &[],
+            // For DHCP the kernel finds a way to such a sender.
+            Family::V4 => &["-s 0.0.0.0/8 -j DROP"],
             Family::V6 => &["-s ::/128 -j RETURN", "-s fe80::/10 -j RETURN"],
         };
         for rule in of_the_link.iter().chain(&["-m rpfilter --invert -j DROP"]) {
@@ -443,11 +445,31 @@ impl Writer<'_> {
         }
         self.each(Table::Nat, "POSTROUTING", |one| format!("-s {} -j {leaving}", one.subnet));
         self.each(Table::Nat, "LEAVING", |one| format!("-d {} -j RETURN", one.subnet));
-        self.add(Table::Nat, "LEAVING", "-j MASQUERADE".to_owned());
+        self.source_ports();
         if let Some(others) = &view.others
             && view.family == Family::V4
         {
             self.by_a_detour(others);
+        }
+    }
+
+    /// The port that a connection leaves by.
+    fn source_ports(&mut self) {
+        let SourcePorts { range, own, .. } = &self.view.source_ports;
+        let mut chains = BTreeMap::new();
+        for (address, port) in own {
+            let rule = format!("-p udp -m udp --sport {port} -j MASQUERADE --to-ports {port}");
+            chains.insert(address, self.add_of(Table::Nat, &format!("sender {address}"), rule));
+        }
+        let own = chains.iter().map(|(address, chain)| format!("-s {address} -p udp -j {chain}"));
+        let clients = format!("{}:{}", NFS_CLIENTS.start(), NFS_CLIENTS.end());
+        let nfs = NFS_SERVERS
+            .map(|port| format!("-p tcp -m tcp --sport {clients} --dport {port} -j MASQUERADE"));
+        let others = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(|protocol| {
+            format!("-p {protocol} -j MASQUERADE --to-ports {}-{}", range.start(), range.end())
+        });
+        for rule in own.chain(nfs).chain(others).chain(["-j MASQUERADE".to_owned()]) {
+            self.add(Table::Nat, "LEAVING", rule);
         }
     }
 

@@ -3,7 +3,7 @@
 //! so each datagram brings its own address along (RFC 3542, section 4; ip(7), `IP_PKTINFO`).
 
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 
 use nix::libc::{in_pktinfo, in6_pktinfo};
@@ -57,6 +57,7 @@ impl Datagrams {
             _ => None,
         });
         let client = received.address.as_ref().and_then(sender);
+        let client = client.filter(|client| can_be_answered(client.ip(), own));
         let client = client.ok_or_else(|| io::Error::other("a datagram without a sender"))?;
         Ok((received.bytes, client, Own(own.map(PacketInfo::to_send))))
     }
@@ -81,6 +82,17 @@ impl Datagrams {
             sent => sent.map(drop),
         }
     }
+}
+
+/// The answer to no address would go to the host's loopback; so would that to an IPv6 packet "from" `::ffff:127.0.0.1`.
+fn can_be_answered(client: IpAddr, own: Option<PacketInfo>) -> bool {
+    let came_by_ipv6 = match own {
+        Some(PacketInfo::V6(info)) => IpAddr::from(info.ipi6_addr.s6_addr).to_canonical().is_ipv6(),
+        Some(PacketInfo::V4(_)) => false,
+        None => client.is_ipv6(),
+    };
+    let client = client.to_canonical();
+    !client.is_unspecified() && client.is_ipv6() == came_by_ipv6
 }
 
 /// Who has sent something.
@@ -114,6 +126,27 @@ impl PacketInfo {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_sender_has_its_answers_go_to_the_loopback() {
+        let to = |address: &str| {
+            let s6_addr = address.parse::<std::net::Ipv6Addr>().unwrap().octets();
+            let ipi6_addr = nix::libc::in6_addr { s6_addr };
+            Some(PacketInfo::V6(in6_pktinfo { ipi6_addr, ipi6_ifindex: 0 }))
+        };
+        for (client, own, expected) in [
+            ("192.0.2.2", None, true),
+            ("::ffff:192.0.2.2", to("::ffff:192.0.2.1"), true),
+            ("fd00::2", to("fd00::1"), true),
+            ("0.0.0.0", None, false),
+            ("::ffff:0.0.0.0", to("::ffff:255.255.255.255"), false),
+            ("::", to("ff02::1"), false),
+            ("::ffff:127.0.0.1", to("fd00::1"), false),
+            ("::ffff:127.0.0.1", None, false),
+        ] {
+            assert_eq!(can_be_answered(client.parse().unwrap(), own), expected, "{client}");
+        }
+    }
 
     #[tokio::test]
     async fn an_answer_comes_from_where_the_question_went() {

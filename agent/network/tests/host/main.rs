@@ -9,13 +9,14 @@ mod flooded;
 mod guarded;
 mod lab;
 mod published;
+mod shadowed;
 
 use std::fs;
 use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 11] = [
+const TESTS: [(&str, fn()); 13] = [
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
@@ -51,6 +52,11 @@ const TESTS: [(&str, fn()); 11] = [
         "published::what_is_open_goes_on_when_its_port_leads_nowhere",
         published::what_is_open_goes_on_when_its_port_leads_nowhere,
     ),
+    (
+        "shadowed::no_container_leaves_by_a_port_that_another_serves_at",
+        shadowed::no_container_leaves_by_a_port_that_another_serves_at,
+    ),
+    ("shadowed::no_container_sends_from_no_address", shadowed::no_container_sends_from_no_address),
 ];
 
 /// Why they can't run here.

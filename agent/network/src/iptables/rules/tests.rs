@@ -52,6 +52,7 @@ fn view(networks: Vec<Range>) -> View {
         closed: Vec::new(),
         crowding: BTreeSet::new(),
         refused: BTreeSet::new(),
+        source_ports: SourcePorts::default(),
     }
 }
 

@@ -1,0 +1,94 @@
+//! The ports that containers' connections leave a node by.
+//!
+//! What comes back to such a port is the connection's, before any rule or socket is asked. A container that could leave by a
+//! port that somebody serves at would get what clients send there ("port shadow", CVE-2021-3773). So connections leave by
+//! a range where nobody does, with their own port where that is in it.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use crate::desired::{Desired, Protocol};
+use crate::view::{Balanced, Front};
+
+/// From where Linux picks ports for its programs, which services therefore avoid, to the last.
+const EPHEMERAL: RangeInclusive<u16> = 32_768..=65_535;
+/// Fewer are too few for a node's connections to one server.
+const FEWEST: usize = 1024;
+
+/// Those of NFS and its mountd. They serve only clients with one of [`NFS_CLIENTS`], and are no client's port themselves.
+pub(crate) const NFS_SERVERS: [u16; 2] = [2049, 20_048];
+/// `sunrpc.min_resvport` and `max_resvport`.
+pub(crate) const NFS_CLIENTS: RangeInclusive<u16> = 665..=1023;
+
+/// A node's, for one family of addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SourcePorts {
+    /// For all but the following.
+    pub(crate) range: RangeInclusive<u16>,
+    /// Containers that alone are served at a UDP port of their own number. They send from it too, as SIP, STUN and
+    /// WireGuard want it.
+    pub(crate) own: BTreeSet<(IpAddr, u16)>,
+    /// Published ports that connections may have left by before.
+    pub(crate) published: BTreeSet<u16>,
+}
+
+impl Default for SourcePorts {
+    fn default() -> Self {
+        Self { range: EPHEMERAL, own: BTreeSet::new(), published: BTreeSet::new() }
+    }
+}
+
+impl SourcePorts {
+    /// `reserved`: where the host's own services are.
+    pub(crate) fn of(
+        desired: &Desired,
+        balanced: &[Balanced],
+        reserved: &[RangeInclusive<u16>],
+    ) -> Self {
+        let ports = || desired.services.iter().flat_map(|service| &service.ports);
+        let published = ports().map(|port| port.published).filter(|port| EPHEMERAL.contains(port));
+        let published: BTreeSet<u16> = published.collect();
+        let served = published.iter().map(|port| *port..=*port).chain(reserved.iter().cloned());
+        let at_one: BTreeSet<u16> =
+            ports().filter(|port| port.at().is_some()).map(|port| port.published).collect();
+        let own = balanced.iter().filter_map(|one| match (one.front, &one.targets[..]) {
+            (Front::Port { protocol: Protocol::Udp, published, target, .. }, [only]) => {
+                (published == target && !at_one.contains(&published)).then_some((*only, target))
+            }
+            _ => None,
+        });
+        Self { range: widest_beside(served.collect()), own: own.collect(), published }
+    }
+}
+
+fn widest_beside(mut served: Vec<RangeInclusive<u16>>) -> RangeInclusive<u16> {
+    served.sort_by_key(|ports| *ports.start());
+    let mut gaps = Vec::new();
+    let mut next = Some(*EPHEMERAL.start());
+    for ports in served {
+        gaps.extend(next.map(|first| first..=ports.start().saturating_sub(1)));
+        next = next.zip(ports.end().checked_add(1)).map(|(first, after)| first.max(after));
+    }
+    gaps.extend(next.map(|first| first..=*EPHEMERAL.end()));
+    let widest = gaps.into_iter().max_by_key(ExactSizeIterator::len);
+    widest.filter(|gap| gap.len() >= FEWEST).unwrap_or(EPHEMERAL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_leave_by_the_widest_range_where_nobody_serves() {
+        for (served, expected) in [
+            (vec![], 32_768..=65_535),
+            (vec![0..=0, 80..=80, 32_769..=32_769, 32_768..=32_768], 32_770..=65_535),
+            (vec![51_820..=51_820], 32_768..=51_819),
+            (vec![1000..=40_000, 35_000..=35_000, 60_000..=65_535], 40_001..=59_999),
+            (vec![1000..=65_000], EPHEMERAL),
+        ] {
+            assert_eq!(widest_beside(served), expected);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The chains that are the same on every host. Words in capitals are filled in by who puts them together.
+
+/// Where no network has IPv6, containers send none: not by the addresses that each link has for itself
+/// either, which the host answers at. Clients of published ports may.
+pub(super) const NO_IPV6: &str = r#"  chain no_ipv6 {
+    type filter hook prerouting priority raw; policy accept;
+    iifname "VETHS" drop
+  }
+  chain input {
+    type filter hook input priority filter - 1; policy accept;
+    goto idle_ports
+  }
+"#;
+
+/// The proxy has published ports open, so that nobody takes them. Where one leads nowhere, clients are told so as by a
+/// port that is closed, and not let in and dropped. What they have open already goes on.
+pub(super) const IDLE_PORTS: &str = r#"  chain idle_ports {
+    tcp flags & (fin | syn | rst | ack) != syn accept
+    meta l4proto . th dport @refused goto refuse
+    FAMILY daddr . meta l4proto . th dport @refused_at goto refuse
+  }
+  chain refuse {
+    meta l4proto tcp reject with tcp reset
+    reject
+  }
+"#;
+
+/// What is neither from nor to containers, and was not forwarded before there were any. What stays on a bridge
+/// comes by here too, where the host has its frames filtered (br_netfilter).
+pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
+    iifname @closed oifname @closed drop\n";
+
+/// What every table has. Established flows keep the translation that they began with. An internal network
+/// has nothing of the node's but names: of what is translated, only questions for them lead to a gateway. What comes in is
+/// looked at before other firewalls drop what they do not know: a port that leads nowhere is to say so beside them too.
+pub(super) const CHAINS: &str = r#"
+  chain prerouting {
+    type nat hook prerouting priority dstnat; policy accept;
+    meta l4proto { tcp, udp } th dport 53 FAMILY saddr . FAMILY daddr @same_network dnat FAMILY to FAMILY daddr map @dns
+    FAMILY saddr . FAMILY daddr @same_network FAMILY daddr vmap @vips
+    fib daddr type local FAMILY daddr . meta l4proto . th dport vmap @published_at
+    fib daddr type local meta l4proto . th dport vmap @published
+  }
+  chain output {
+    type nat hook output priority -100; policy accept;
+    FAMILY daddr vmap @vips
+  }
+  chain postrouting {
+    type nat hook postrouting priority srcnat; policy accept;
+    FAMILY saddr . FAMILY daddr @own snat FAMILY to FAMILY saddr map @gateway_of
+    FAMILY saddr @subnets FAMILY daddr != @subnets goto leaving
+  }
+  chain leaving {
+    FAMILY saddr . udp sport @own_ports masquerade to :udp sport
+    tcp dport { NFS_SERVERS } tcp sport NFS_CLIENTS masquerade
+    jump source_ports
+    masquerade
+  }
+  chain input {
+    type filter hook input priority filter - 1; policy accept;
+    BETWEEN_NODES
+    STRANGE_ERRORS
+    iifname "VETHS" TROUBLE ct state != { established, related } drop
+    NEIGHBOURS
+    ct state new FAMILY saddr @crowding drop
+    FAMILY daddr @gateways iifname "lo" goto idle_ports
+    FAMILY daddr @gateways FAMILY saddr . FAMILY daddr != @same_network drop
+    WITHOUT_NAMES
+    FAMILY saddr @internal goto from_internal
+    goto idle_ports
+  }
+  chain from_internal {
+    ct state established,related accept
+    FAMILY daddr @gateways ct status dnat accept
+    ECHO accept
+    drop
+  }
+  chain forward {
+    type filter hook forward priority filter; policy accept;
+    WRAPPED_BY_CONTAINERS
+    WRAPPED_BY_OTHERS
+    ct state established accept
+    STRANGE_ERRORS
+    ct state related accept
+    FAMILY saddr @crowding drop
+    FAMILY daddr @crowding drop
+    FROM_NODES
+    oifname "ANCHOR" meta l4proto tcp reject with tcp reset
+    oifname "ANCHOR" reject with UNREACHABLE
+    FAMILY saddr @internal FAMILY saddr . FAMILY daddr != @same_network drop
+    FAMILY daddr @subnets ct status dnat accept
+    FAMILY saddr . FAMILY daddr @same_network accept
+    FAMILY daddr @subnets drop
+    FAMILY saddr @subnets accept
+    STRANGERS
+  }
+"#;
+
+/// Where there are other nodes. Connections from where this node has no way to by itself are marked with the one that
+/// they came by, and their replies go back by it: clients outside, and containers that only that node knows. The mark
+/// must not go on to the outer packet, which would follow it too. Each packet comes by here, most of them in vain: what
+/// they differ in comes first.
+pub(super) const OVERLAY: &str = r#"
+  chain mark_connections {
+    type filter hook prerouting priority mangle; policy accept;
+    ct state new iifname "OVERLAY_DEVICE" fib saddr . iif oif missing ct mark set ether saddr map @senders
+    ct mark and MASK == MARKED ct direction reply iifname != "OVERLAY_DEVICE" meta mark set ct mark
+  }
+  chain clear_marks {
+    type filter hook postrouting priority mangle; policy accept;
+    oifname != "OVERLAY_DEVICE" accept
+    meta mark set 0
+    SENT_BY_A_PROGRAM meta mark set WRAPPED
+  }
+"#;
+
+/// A client may use one port of its own for connections by two nodes, which would look the same here: those
+/// of each node are a zone, and the container sees another port where two meet.
+pub(super) const TOLD_APART: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr != @subnets \
+     ct original zone set ether saddr map @zones\n";
+
+/// There is no such user; a packet without a socket has none at all, and matches nothing.
+pub(super) const SENT_BY_A_PROGRAM: &str = "meta skuid != 4294967295";
+
+/// What is sent between nodes is IPv4, whatever it holds. A node that asks this one for what runs there
+/// itself would take the reply as its own: it sees this one as its caller. Gateways are each node's: one
+/// that calls a service's address, which is routed to them, is seen by its own. A node that tries the way is
+/// answered by the same.
+pub(super) const OVERLAY_V4: &str = r#"  chain by_a_detour {
+    type nat hook postrouting priority srcnat; policy accept;
+    oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @at_home snat FAMILY to OWN_ADDRESS
+    oifname "OVERLAY_DEVICE" FAMILY saddr @gateways snat FAMILY to OWN_ADDRESS
+  }
+  chain answer_back {
+    type route hook output priority mangle; policy accept;
+    icmp type echo-reply ct direction reply ct mark and MASK == MARKED meta mark set ct mark
+  }
+"#;
+
+/// What is between nodes comes from them alone; there is much of it, so it comes first.
+pub(super) const BETWEEN_NODES: &str = "    udp dport OVERLAY_PORT FAMILY saddr @peers accept
+    udp dport OVERLAY_PORT drop\n";
+
+/// What is wrapped for another node is believed there, at each of its addresses and whether this one has anything
+/// to send it or not: only the kernel of a node wraps, never who sends by it.
+pub(super) const WRAPPED_BY_CONTAINERS: &str =
+    "    udp dport OVERLAY_PORT iifname \"VETHS\" FAMILY daddr != @subnets drop\n";
+pub(super) const WRAPPED_BY_PROGRAMS: &str = r#"
+  chain not_wrapped {
+    type filter hook output priority raw; policy accept;
+    udp dport OVERLAY_PORT oifname != "lo" SENT_BY_A_PROGRAM meta mark != WRAPPED drop
+    WRAPPED_OUT
+  }
+"#;
+/// Packets that hold others are not tracked: those in them are.
+pub(super) const WRAPPED_OUT: &str = "    udp dport OVERLAY_PORT FAMILY daddr @peers notrack\n";
+
+/// An ICMP error speaks of a connection, and is taken for a part of it: a container's only of one that it has
+/// itself. Others would carry data out of internal networks, and end or slow down what is not theirs.
+pub(super) const STRANGE_ERRORS: &str = "    iifname \"VETHS\" ct state related \
+     FAMILY saddr . ct original FAMILY saddr != @own FAMILY saddr . ct reply FAMILY saddr != @own drop\n";
+
+/// The same by hosts that this one relays for.
+pub(super) const WRAPPED_BY_OTHERS: &str =
+    "    udp dport OVERLAY_PORT FAMILY daddr @peers FAMILY saddr != @peers drop\n";
+
+/// What another node has let pass.
+pub(super) const FROM_NODES: &str =
+    "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY daddr @subnets accept\n";
+
+/// IPv6 asks with multicast packets from the containers' own addresses who has one (RFC 4861). There is
+/// nothing else on the link to a container: by that address it would pass as nobody's.
+pub(super) const NEIGHBOURS: &str = "    \
+    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, nd-router-solicit } accept
+    iifname \"VETHS\" ip6 saddr { ::, fe80::/10 } drop\n";
+
+/// Before connections are tracked. A container sends from its own addresses alone: IPv6 has no rp_filter, and a host may
+/// have a loose one for all of its devices. Nor does a neighbour of the node send from a container's.
+pub(super) const ARRIVING: &str = r#"
+  chain arriving {
+    type filter hook prerouting priority raw; policy accept;
+    iifname "VETHS" goto own_senders
+    WRAPPED_IN
+    TOLD_APART
+    FAMILY saddr @subnets iifname != "OVERLAY_DEVICE" goto own_senders
+  }
+  chain own_senders {
+    NO_ADDRESSfib saddr . iif oif missing drop
+  }
+"#;
+/// What other nodes have wrapped. They send it to the address that they know this one by; behind a translation it comes
+/// to another.
+pub(super) const WRAPPED_IN: &str =
+    "    udp dport OVERLAY_PORT FAMILY saddr @peers FAMILY daddr OWN_ADDRESS notrack accept
+    udp dport OVERLAY_PORT FAMILY saddr @peers fib daddr type local notrack\n";
+/// For DHCP the kernel finds a way to such a sender. It is on no network, and what answers it reaches the host's loopback.
+pub(super) const UNSPECIFIED: &str = "ip saddr 0.0.0.0/8 drop\n    ";
+/// What each link has for itself.
+pub(super) const NOT_LINK_LOCAL: &str = "ip6 saddr != { ::, fe80::/10 } ";

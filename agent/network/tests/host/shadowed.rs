@@ -1,0 +1,110 @@
+//! What a container gets by sending from ports and addresses that are not its own.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use shoal_network::{Desired, Endpoint, PortMode, Protocol, PublishedPort, Service};
+
+use crate::lab::{self, FIREWALLS, attach, idle, neighbour, network, run_in, until};
+
+const SERVER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
+const THIEF: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
+const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+
+/// With UDP ports that lead to the same of the server's.
+fn publishing(ports: &[u16]) -> Desired {
+    let port = |port: &u16| PublishedPort {
+        protocol: Protocol::Udp,
+        target: *port,
+        published: *port,
+        host_ip: None,
+        mode: PortMode::Host,
+        proxy_protocol: false,
+    };
+    let endpoint = Endpoint {
+        task: "task".to_owned(),
+        slot: 1,
+        local: true,
+        addresses: [("net".to_owned(), SERVER)].into(),
+        way_out: None,
+    };
+    let service = Service {
+        id: "sip".to_owned(),
+        ports: ports.iter().map(port).collect(),
+        endpoints: vec![endpoint],
+        ..Service::default()
+    };
+    Desired { networks: vec![network()], services: vec![service], ..Desired::default() }
+}
+
+fn socket(host: &Path, port: u16) -> UdpSocket {
+    let socket = lab::on(host, move || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap());
+    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    socket
+}
+
+/// Whom a client outside hears from, when that port of a container sends to it.
+fn seen(client: &UdpSocket, container: &Path, port: u16) -> SocketAddr {
+    socket(container, port)
+        .send_to(&[], ("192.0.2.2", client.local_addr().unwrap().port()))
+        .unwrap();
+    client.recv_from(&mut []).unwrap().1
+}
+
+pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
+    let outside = neighbour("up0", "192.0.2");
+    fs::write("/proc/sys/net/ipv4/ip_local_reserved_ports", "41641,65000-65535").unwrap();
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            engine.apply(&publishing(&[5060, 33_000])).await.unwrap();
+            engine.settled();
+            let (server, thief, client) = (idle(), idle(), socket(&outside, 0));
+            attach(&engine, "server", &server, SERVER).await;
+            attach(&engine, "thief", &thief, THIEF).await;
+            for port in [53, 5060, 33_000, 41_641, 65_100] {
+                let left_by = seen(&client, &thief, port).port();
+                assert!((41_642..65_000).contains(&left_by), "{kind}: {port} as {left_by}");
+            }
+            assert_eq!(seen(&client, &server, 5060), (NODE, 5060).into(), "{kind}: it is its own");
+
+            // One that is published after somebody has left by it.
+            let client = socket(&outside, 0);
+            assert_eq!(seen(&client, &thief, 50_000).port(), 50_000, "{kind}");
+            engine.apply(&publishing(&[50_000])).await.unwrap();
+            let served = socket(&server, 50_000);
+            served.set_nonblocking(true).unwrap();
+            let comes = || client.send_to(&[], (NODE, 50_000)).and_then(|_| served.recv(&mut []));
+            until(&format!("{kind}: the server is asked"), comes, Result::is_ok).await.unwrap();
+            for one in ["server", "thief"] {
+                engine.detach(one).await.unwrap();
+            }
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// The kernel lets it pass unchecked, for DHCP. It is of no network, and an answer to it goes to the host's loopback.
+pub(crate) fn no_container_sends_from_no_address() {
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            engine.apply(&publishing(&[])).await.unwrap();
+            let thief = idle();
+            attach(&engine, "thief", &thief, THIEF).await;
+            let host = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 67)).unwrap();
+            host.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+            let asks = "busybox udhcpc -i eth0 -n -t 1 -T 1 -s /bin/true || true";
+            run_in(&thief, "sh", &["-c", asks]);
+            socket(&thief, 0).send_to(&[], (network().gateway, 67)).unwrap();
+            let first = host.recv_from(&mut []).unwrap().1.ip();
+            assert_eq!(first, THIEF, "{kind}");
+            engine.detach("thief").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
