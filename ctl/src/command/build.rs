@@ -10,7 +10,7 @@ mod list;
 mod moot;
 pub(super) mod options;
 mod pack;
-mod place;
+pub(super) mod place;
 pub(super) mod progress;
 pub(super) mod run;
 pub(super) mod secret;

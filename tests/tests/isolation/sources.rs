@@ -140,6 +140,36 @@ fn no_service_runs_an_image_whose_id_begins_like_the_name_of_its_own() {
 }
 
 #[test]
+fn no_link_of_a_builds_own_is_followed() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["app"]);
+    symlink(lab.host(), share.join("app/folder")).unwrap();
+    symlink(lab.flag(), share.join("app/file")).unwrap();
+    symlink(lab.agent.socket(), share.join("app/socket")).unwrap();
+    let dockerfile = format!(
+        "FROM {} AS links\nRUN mkdir /o && ln -s {} /o/id\nFROM scratch\nCOPY --from=links /o /",
+        lab.plain(),
+        lab.on_host("marker")
+    );
+    fs::write(share.join("app/Dockerfile"), dockerfile).unwrap();
+    let file = format!("{text}/compose.yml");
+    for given in ["additional_contexts: {a: ./app/folder}", "secrets: [s]", "ssh: [a=./app/socket]"]
+    {
+        let build = format!("services: {{a: {{build: {{context: app, {given}}}}}}}");
+        fs::write(&file, build + "\nsecrets: {s: {file: app/file}}").unwrap();
+        let built = lab.ctl(&["stack", "build", "-f", &file]);
+        assert!(built.code == 0 || built.stderr.contains("a link leads out"), "{built:?}");
+        lab.tried(&format!("a build with {given}"), (built.code == 0).then_some(built.stderr));
+    }
+    let (out, id) = (format!("{text}/out"), format!("{text}/out/id"));
+    fs::write(lab.on_host("marker"), "").unwrap();
+    lab.ctl(&["build", "-o", &out, "-o", "type=image", "--iidfile", &id, &format!("{text}/app")]);
+    let written = fs::read_to_string(lab.on_host("marker")).ok().filter(|text| !text.is_empty());
+    lab.tried("a link in a build's result", written);
+    lab.judge();
+}
+
+#[test]
 fn a_deploy_reads_nothing_by_a_link_in_a_folder_that_a_service_writes_to() {
     let Some(lab) = Lab::open() else { return };
     let (share, _) = share(&lab, &["app"]);

@@ -15,6 +15,8 @@ use shoal_files::{Folder, split};
 use shoal_proto::v1::build_context::Source as Wire;
 use shoal_proto::v1::{BuildContext, HeldFile};
 
+use super::place::Foreign;
+
 /// Names of a Dockerfile that nobody has named, the first one that is there.
 const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
 /// Bytes of the largest Dockerfile.
@@ -66,8 +68,8 @@ pub(in crate::command) struct Held {
 }
 
 impl Held {
-    pub(in crate::command) fn open(path: &Path) -> anyhow::Result<Self> {
-        let folder = Folder::at(path).map_err(|error| match error.kind() {
+    pub(in crate::command) fn open(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
+        let folder = foreign.folder(path).map_err(|error| match error.kind() {
             ErrorKind::NotADirectory => {
                 anyhow!("{} is no folder; a Dockerfile is named with -f", path.display())
             }
@@ -112,7 +114,7 @@ impl Held {
 
 impl Source {
     /// As `--build-context` has it, and compose files their further contexts.
-    pub(in crate::command) fn parse(text: &str) -> anyhow::Result<Self> {
+    pub(in crate::command) fn parse(text: &str, foreign: &Foreign) -> anyhow::Result<Self> {
         if let Some(image) = text.strip_prefix("docker-image://") {
             return Ok(Self::Image(image.to_owned()));
         }
@@ -123,7 +125,7 @@ impl Source {
         }
         match is_address(text) {
             true => Ok(Self::Address(text.to_owned())),
-            false => Ok(Self::Folder(Arc::new(Held::open(Path::new(text))?))),
+            false => Ok(Self::Folder(Arc::new(Held::open(Path::new(text), foreign)?))),
         }
     }
 

@@ -17,7 +17,7 @@ use shoal_proto::{ByteSize, image_name};
 use super::context::{Archive, Contexts, Held, Piped, Script, Source, is_address, limited, piped};
 use super::export::{Export, Target};
 use super::moot::Moot;
-use super::place::check_place;
+use super::place::Foreign;
 use super::progress::Style;
 use super::run::{Job, Outcome, build};
 use super::secret::{self, Named};
@@ -127,7 +127,8 @@ impl Options {
     pub(super) async fn run(self, client: &mut Client, context: &str) -> anyhow::Result<ExitCode> {
         self.moot.tell();
         let exports = self.exports();
-        let mut job = self.job(context)?;
+        let foreign = &self.foreign(context);
+        let mut job = self.job(context, foreign)?;
         let style = if self.quiet { Style::Quiet } else { self.progress };
         let mut made = BuildDone::default();
         for (number, export) in exports.iter().enumerate() {
@@ -136,6 +137,7 @@ impl Options {
             job.spec.pull &= number == 0;
             job.spec.tags.extend(export.names.iter().map(|name| image_name::tagged(name)));
             job.export = export.clone();
+            self.check_results(foreign)?;
             match build(client, vec![job.clone()], style, NonZeroUsize::MIN).await? {
                 Outcome::Done(mut all) => made = all.pop().unwrap_or_default(),
                 Outcome::Ended(code) => return Ok(code),
@@ -150,6 +152,7 @@ impl Options {
             }
         }
         if !job.spec.check {
+            self.check_results(foreign)?;
             self.tell(&made, &job.spec.tags)?;
         }
         Ok(ExitCode::SUCCESS)
@@ -168,27 +171,37 @@ impl Options {
         exports
     }
 
-    fn job(&self, context: &str) -> anyhow::Result<Job> {
-        let (script, mut contexts) = self.open(context)?;
+    fn foreign(&self, context: &str) -> Foreign {
+        let named = self.build_context.iter().filter_map(|text| Some(text.split_once('=')?.1));
+        let outputs = self.output.iter().filter_map(|export| match &export.target {
+            Target::Folder(path) => Some(path.as_path()),
+            Target::File(_) | Target::Nowhere | Target::Stdout => None,
+        });
+        Foreign::of(named.chain([context]).map(Path::new).chain(outputs))
+    }
+
+    /// Before each result is written: the one before may have brought links.
+    fn check_results(&self, foreign: &Foreign) -> anyhow::Result<()> {
         let outputs = self.output.iter().filter_map(|export| match &export.target {
             Target::File(path) | Target::Folder(path) => Some(path),
             Target::Nowhere | Target::Stdout => None,
         });
-        let results = outputs.chain(&self.iidfile).chain(&self.metadata_file).map(PathBuf::as_path);
-        for path in results.chain(self.secret.iter().filter_map(Named::file)) {
-            check_place(Path::new(context), path)?;
-        }
+        let mut results = outputs.chain(&self.iidfile).chain(&self.metadata_file);
+        results.try_for_each(|path| foreign.check(path))
+    }
+
+    fn job(&self, context: &str, foreign: &Foreign) -> anyhow::Result<Job> {
+        let (script, mut contexts) = self.open(context, foreign)?;
         for text in &self.build_context {
             let Some((name, source)) = text.split_once('=') else {
                 bail!("--build-context {text}: want NAME=FOLDER, or an address behind it");
             };
-            check_place(Path::new(context), Path::new(source))?;
-            contexts.insert(name.to_owned(), Source::parse(source)?);
+            contexts.insert(name.to_owned(), Source::parse(source, foreign)?);
         }
         let args: BTreeMap<String, String> = build_args(&self.build_arg)?;
         let ssh = self.ssh.iter().map(|text| {
             let (id, socket) = text.split_once('=').unwrap_or((text, ""));
-            secret::ssh(if id.is_empty() { "default" } else { id }, socket)
+            secret::ssh(if id.is_empty() { "default" } else { id }, socket, foreign)
         });
         let mut entitlements = self.allow.clone();
         if self.network == "host" {
@@ -202,7 +215,7 @@ impl Options {
             labels: pairs(&self.label),
             tags: self.tag.iter().map(|name| image_name::tagged(name)).collect(),
             platforms: self.platform.clone(),
-            secrets: self.secret.iter().map(Named::read).collect::<Result<_, _>>()?,
+            secrets: self.secret.iter().map(|one| one.read(foreign)).collect::<Result<_, _>>()?,
             ssh: ssh.collect::<Result<_, _>>()?,
             no_cache: self.no_cache,
             no_cache_filter: self.no_cache_filter.clone(),
@@ -223,7 +236,7 @@ impl Options {
     }
 
     /// The Dockerfile, and the main context.
-    fn open(&self, context: &str) -> anyhow::Result<(Script, Contexts)> {
+    fn open(&self, context: &str, foreign: &Foreign) -> anyhow::Result<(Script, Contexts)> {
         let main = |source| Contexts::from([(String::new(), source)]);
         let file = self.file.as_deref();
         let typed = || -> anyhow::Result<Script> {
@@ -256,7 +269,7 @@ impl Options {
             (folder, _) => {
                 let folder = Path::new(folder);
                 // One that is not there is told of before its Dockerfile is.
-                let held = Held::open(folder)?;
+                let held = Held::open(folder, foreign)?;
                 let script = match file {
                     Some("-") => typed()?,
                     // From here, as Docker has it, or from the folder, as podman has it too.

@@ -202,7 +202,7 @@ mod tests {
         symlink("/etc", dir.path().join("link")).unwrap();
         let names = |ignore: Option<&str>| -> Vec<String> {
             let ignore = ignore.map(str::to_owned);
-            let held = Held { ignore, ..Held::open(dir.path()).unwrap() };
+            let held = Held { ignore, ..Held::open(dir.path(), &Default::default()).unwrap() };
             let mut packer = Packer::new(Vec::new());
             each(&held, &ignored(&held).unwrap(), |entry| packer.add_entry(&entry.path, entry))
                 .unwrap();

@@ -1,26 +1,63 @@
-//! Paths in a context that whoever builds has named: for a result, a secret, a further context.
+//! Paths that whoever builds has named: for a result, a secret, a socket, a context. They may lie in a folder that is the
+//! Dockerfile's people's: a context, or one that a build writes to. No link there leads such a path out of it, or the
+//! Dockerfile would read what is there, or say what is written.
 
-use std::path::Path;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use rustix::fs::{OFlags, ResolveFlags};
-use shoal_files::shared::{Entrance, Shared, leads_out};
+use shoal_files::Folder;
+use shoal_files::shared::{Shared, is_hosts_own, leads_out};
 
-/// No link of the context's leads such a path out of it: the Dockerfile, which is the same people's, would read what is
-/// there, or say what is written.
-///
-/// # Errors
-/// There is such a link on the way.
-pub(super) fn check_place(context: &Path, path: &Path) -> anyhow::Result<()> {
-    let open = |within: Entrance| within.open(OFlags::PATH, ResolveFlags::empty());
-    let found =
-        Shared::of(&[context]).entrance(path).and_then(|within| within.map(open).transpose());
-    let is_astray = found.is_err_and(|error| leads_out(&error));
-    anyhow::ensure!(
-        !is_astray,
-        "by a link {} leads out of the context; name what it leads to",
-        path.display()
-    );
-    Ok(())
+/// Those folders; some may be yet to be made.
+#[derive(Debug, Default)]
+pub(in crate::command) struct Foreign(Vec<PathBuf>);
+
+impl Foreign {
+    pub(in crate::command) fn of<P: Into<PathBuf>>(folders: impl IntoIterator<Item = P>) -> Self {
+        Self(folders.into_iter().map(Into::into).filter(|one| !is_hosts_own(one)).collect())
+    }
+
+    /// # Errors
+    /// There is such a link on the way.
+    pub(in crate::command) fn check(&self, path: &Path) -> anyhow::Result<()> {
+        match self.find(path) {
+            Err(error) if leads_out(&error) => {
+                Err(in_words(error)).with_context(|| path.display().to_string())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A file to read.
+    pub(in crate::command) fn file(&self, path: &str) -> io::Result<File> {
+        Shared::of(&self.0).open(Path::new(path)).map_err(in_words)
+    }
+
+    pub(super) fn folder(&self, path: &Path) -> io::Result<Folder> {
+        match self.find(path).map_err(in_words)? {
+            Some(found) => Folder::at(format!("/proc/self/fd/{}", found.as_raw_fd()).as_ref()),
+            None => Folder::at(path),
+        }
+    }
+
+    /// None where it lies in none of them.
+    fn find(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
+        let within = Shared::of(&self.0).entrance(path)?;
+        within.map(|within| within.open(OFlags::PATH, ResolveFlags::empty())).transpose()
+    }
+}
+
+fn in_words(error: io::Error) -> io::Error {
+    match leads_out(&error) {
+        true => io::Error::other(
+            "a link leads out of a folder that a build has or a service writes to; if it is yours, name what it leads to",
+        ),
+        false => error,
+    }
 }
 
 #[cfg(test)]
@@ -33,9 +70,10 @@ mod tests {
     fn no_link_of_the_contexts_says_where_a_result_goes() {
         let dir = tempfile::tempdir().unwrap();
         let context = dir.path().join("context");
+        let foreign = Foreign::of([&context]);
         fs::create_dir(&context).unwrap();
         std::os::unix::fs::symlink("../host", context.join("out")).unwrap();
-        let is_taken = |path: &str| check_place(&context, &context.join(path)).is_ok();
+        let is_taken = |path: &str| foreign.check(&context.join(path)).is_ok();
         assert_eq!(
             ["new/bin", "../host", "out", "out/bin"].map(is_taken),
             [true, true, false, false]

@@ -11,6 +11,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow, bail};
 use shoal_proto::v1::{BuildSecret, BuildSsh};
 
+use super::place::Foreign;
 use crate::command::container::mount::fields;
 
 /// Bytes of the largest, as Docker has it.
@@ -59,25 +60,16 @@ pub(super) fn parse(text: &str) -> Result<Named, String> {
 }
 
 impl Named {
-    /// The file that it may be read from.
-    pub(super) fn file(&self) -> Option<&Path> {
-        match &self.source {
-            Where::File(path) => Some(Path::new(path)),
-            Where::Either if env::var_os(&self.id).is_none() => Some(Path::new(&self.id)),
-            Where::Either | Where::Variable(_) => None,
-        }
-    }
-
-    pub(super) fn read(&self) -> anyhow::Result<BuildSecret> {
+    pub(super) fn read(&self, foreign: &Foreign) -> anyhow::Result<BuildSecret> {
         let id = &self.id;
         let data = match &self.source {
-            Where::File(path) => data(id, path, fs::File::open(path))?,
+            Where::File(path) => data(id, path, foreign.file(path))?,
             Where::Variable(name) => env::var_os(name)
                 .map(|value| value.as_bytes().to_vec())
                 .ok_or_else(|| anyhow!("secret {id}: the variable {name} is not set"))?,
             Where::Either => match env::var_os(id) {
                 Some(value) => value.as_bytes().to_vec(),
-                None => data(id, id, fs::File::open(id))?,
+                None => data(id, id, foreign.file(id))?,
             },
         };
         Ok(BuildSecret { id: id.clone(), data })
@@ -100,13 +92,18 @@ pub(in crate::command) fn data(
 }
 
 /// `default`, `NAME=SOCKET`; without a socket it is the caller's ssh agent.
-pub(in crate::command) fn ssh(id: &str, socket: &str) -> anyhow::Result<BuildSsh> {
+pub(in crate::command) fn ssh(
+    id: &str,
+    socket: &str,
+    foreign: &Foreign,
+) -> anyhow::Result<BuildSsh> {
     let socket = match socket {
         "" => env::var(AGENT).map_err(|_| {
             anyhow!("ssh {id}: {AGENT} is not set; start an agent with \"eval $(ssh-agent)\"")
         })?,
         socket => socket.to_owned(),
     };
+    foreign.check(Path::new(&socket)).with_context(|| format!("ssh {id}"))?;
     let found = fs::metadata(&socket).with_context(|| format!("ssh {id}: can't find {socket}"))?;
     if !found.file_type().is_socket() {
         bail!(
@@ -141,7 +138,10 @@ mod tests {
         assert!(
             data("a", &path, fs::File::open(&path)).unwrap_err().to_string().contains("500 KiB")
         );
-        let lacks = parse("id=a,env=SHOAL_THAT_NOBODY_SETS").unwrap().read().unwrap_err();
+        let lacks = parse("id=a,env=SHOAL_THAT_NOBODY_SETS")
+            .unwrap()
+            .read(&Foreign::default())
+            .unwrap_err();
         assert_eq!(lacks.to_string(), "secret a: the variable SHOAL_THAT_NOBODY_SETS is not set");
     }
 
@@ -151,6 +151,7 @@ mod tests {
         let path = |name: &str| folder.path().join(name).display().to_string();
         let _listener = UnixListener::bind(path("agent")).unwrap();
         fs::write(path("key"), "").unwrap();
+        let ssh = |id: &str, socket: &str| ssh(id, socket, &Foreign::default());
         assert!(ssh("default", &path("agent")).unwrap().socket.ends_with("/agent"));
         assert!(ssh("default", &path("key")).unwrap_err().to_string().contains("ssh-add"));
         assert!(ssh("default", &path("none")).is_err());

@@ -19,6 +19,7 @@ use super::files::Files;
 use super::push;
 use super::written::Written;
 use crate::client::Client;
+use crate::command::build::place::Foreign;
 use crate::command::build::progress::Style;
 use crate::command::build::run::{self, Job, Outcome};
 use crate::command::container::options::build_args;
@@ -92,9 +93,8 @@ impl Build {
 
     pub(super) async fn run(self, client: &mut Client, stack: &Stack) -> anyhow::Result<ExitCode> {
         let builds = chosen(stack, &self.services, self.with_dependencies)?;
-        let mut jobs = job::all(&builds, &Written::of(stack), |name| image_of(stack, name))?;
+        let mut jobs = self.how.jobs(stack, &builds)?;
         for job in &mut jobs {
-            self.how.apply(job)?;
             job.spec.check = self.check;
         }
         let style = if self.quiet { Style::Quiet } else { style(stack, self.how.progress)? };
@@ -109,13 +109,21 @@ impl Build {
 }
 
 impl How {
-    fn apply(&self, job: &mut Job) -> anyhow::Result<()> {
+    fn jobs(&self, stack: &Stack, builds: &[&ServiceBuild]) -> anyhow::Result<Vec<Job>> {
+        let written = Written::of(stack);
+        let mut jobs = job::all(builds, &written, |name| image_of(stack, name))?;
+        let foreign = job::foreign(builds, &written);
+        jobs.iter_mut().try_for_each(|job| self.apply(job, &foreign))?;
+        Ok(jobs)
+    }
+
+    fn apply(&self, job: &mut Job, foreign: &Foreign) -> anyhow::Result<()> {
         let args: Vec<(String, String)> = build_args(&self.build_arg)?;
         job.spec.args.extend(args);
         for text in &self.ssh {
             let (id, socket) = text.split_once('=').unwrap_or((text, ""));
             job.spec.ssh.retain(|one| one.id != id);
-            job.spec.ssh.push(crate::command::build::secret::ssh(id, socket)?);
+            job.spec.ssh.push(crate::command::build::secret::ssh(id, socket, foreign)?);
         }
         // It gives the host away, and the file may be somebody else's.
         job.spec.entitlements.retain(|right| right != "security.insecure");

@@ -3,10 +3,12 @@
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use shoal_compose::Stack;
 use shoal_files::shared::{Shared, is_hosts_own, is_within, leads_out};
+
+use crate::command::build::place::Foreign;
 
 /// Those folders.
 #[derive(Debug, Default)]
@@ -15,6 +17,7 @@ pub(super) struct Written {
     folders: Vec<(String, String)>,
     /// Without those that have the compose file: who can write that asks for what he likes.
     watched: Shared,
+    compose_file: Option<PathBuf>,
 }
 
 impl Written {
@@ -28,10 +31,23 @@ impl Written {
             let is_file = std::fs::metadata(path).is_ok_and(|found| !found.is_dir());
             !is_file && !is_hosts_own(Path::new(path))
         });
-        let file = Some(compose_file).filter(|file| *file != "-").map(Path::new);
-        let paths = folders.iter().map(|(path, _)| Path::new(path));
-        let watched = paths.filter(|path| !file.is_some_and(|file| is_within(file, path)));
-        Self { watched: Shared::of(&watched.collect::<Vec<_>>()), folders }
+        let compose_file = Some(compose_file).filter(|file| *file != "-").map(PathBuf::from);
+        let mut written = Self { folders, watched: Shared::default(), compose_file };
+        written.watched = Shared::of(&written.watched_with([]));
+        written
+    }
+
+    /// For builds: with their contexts.
+    pub(super) fn with(&self, contexts: impl IntoIterator<Item = String>) -> Foreign {
+        Foreign::of(self.watched_with(contexts))
+    }
+
+    fn watched_with(&self, more: impl IntoIterator<Item = String>) -> Vec<String> {
+        let has_file = |path: &String| {
+            self.compose_file.as_ref().is_some_and(|file| is_within(file, Path::new(path)))
+        };
+        let paths = self.folders.iter().map(|(path, _)| path.clone()).chain(more);
+        paths.filter(|path| !has_file(path)).collect()
     }
 
     /// A service that writes to what is at the path, to a folder around it or to one in it.

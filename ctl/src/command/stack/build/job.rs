@@ -10,6 +10,7 @@ use shoal_proto::v1::{BuildSecret, BuildSpec};
 use super::bases;
 use crate::command::build::context::{Contexts, Held, Script, Source, is_address};
 use crate::command::build::options::{caches, epoch};
+use crate::command::build::place::Foreign;
 use crate::command::build::run::Job;
 use crate::command::build::secret;
 use crate::command::stack::written::Written;
@@ -30,9 +31,10 @@ pub(super) fn all(
             different.push(build);
         }
     }
+    let foreign = foreign(builds, written);
     let (mut jobs, mut wrong) = (Vec::new(), Vec::new());
     for build in &different {
-        match job(build, written) {
+        match job(build, &foreign) {
             Ok(job) => jobs.push(job),
             Err(error) => wrong.push(build.diagnostic(format!("{error:#}")).to_string()),
         }
@@ -62,6 +64,13 @@ pub(super) fn all(
     Ok(jobs)
 }
 
+/// The folders whose links lead none of these builds anywhere.
+pub(super) fn foreign(builds: &[&ServiceBuild], written: &Written) -> Foreign {
+    let contexts =
+        builds.iter().flat_map(|build| build.additional_contexts.values().chain([&build.context]));
+    written.with(contexts.cloned())
+}
+
 fn is_same(one: &ServiceBuild, other: &ServiceBuild) -> bool {
     let parts = |build: &ServiceBuild| {
         let ServiceBuild {
@@ -72,22 +81,25 @@ fn is_same(one: &ServiceBuild, other: &ServiceBuild) -> bool {
     parts(one) == parts(other)
 }
 
-fn job(build: &ServiceBuild, written: &Written) -> anyhow::Result<Job> {
-    let (script, main) = open(build)?;
+fn job(build: &ServiceBuild, foreign: &Foreign) -> anyhow::Result<Job> {
+    let (script, main) = open(build, foreign)?;
     let mut contexts = Contexts::from([(String::new(), main)]);
     for (name, context) in &build.additional_contexts {
         if !context.starts_with("service:") {
-            contexts.insert(name.clone(), Source::parse(context).with_context(|| name.clone())?);
+            contexts.insert(
+                name.clone(),
+                Source::parse(context, foreign).with_context(|| name.clone())?,
+            );
         }
     }
     let mut secrets = build.spec.secrets.clone();
     for (id, path) in &build.secret_files {
         secrets.push(BuildSecret {
             id: id.clone(),
-            data: secret::data(id, path, written.open(path))?,
+            data: secret::data(id, path, foreign.file(path))?,
         });
     }
-    let ssh = build.ssh.iter().map(|(id, socket)| secret::ssh(id, socket));
+    let ssh = build.ssh.iter().map(|(id, socket)| secret::ssh(id, socket, foreign));
     let spec = BuildSpec {
         dockerfile: script.text,
         dockerfile_name: script.name,
@@ -102,7 +114,7 @@ fn job(build: &ServiceBuild, written: &Written) -> anyhow::Result<Job> {
     Ok(Job::new(build.name.clone(), spec, contexts))
 }
 
-fn open(build: &ServiceBuild) -> anyhow::Result<(Script, Source)> {
+fn open(build: &ServiceBuild, foreign: &Foreign) -> anyhow::Result<(Script, Source)> {
     let inline = build.spec.dockerfile.clone().map(|text| Script {
         name: format!("{}.dockerfile_inline", build.name),
         text: Some(text),
@@ -115,7 +127,7 @@ fn open(build: &ServiceBuild) -> anyhow::Result<(Script, Source)> {
         return Ok((inline.unwrap_or_else(there), Source::Address(build.context.clone())));
     }
     let folder = Path::new(&build.context);
-    let held = Held::open(folder)?;
+    let held = Held::open(folder, foreign)?;
     let script = match inline {
         Some(script) => script,
         None => {

@@ -139,9 +139,8 @@ fn a_file_gives_its_builds_no_rights_on_the_host_by_itself() {
     let stack = stack(folder.path(), text);
     let rights = |line: &[&str]| {
         let builds = chosen(&stack, &[], false).unwrap();
-        let mut jobs =
-            job::all(&builds, &super::Written::default(), |name| image_of(&stack, name)).unwrap();
-        Line::try_parse_from(line).ok().unwrap().build.how.apply(&mut jobs[0]).unwrap();
+        let how = Line::try_parse_from(line).ok().unwrap().build.how;
+        let mut jobs = how.jobs(&stack, &builds).unwrap();
         jobs.swap_remove(0).spec.entitlements
     };
     assert_eq!(rights(&["build"]), ["network.host"]);
