@@ -435,6 +435,44 @@ fn a_task_that_is_late_goes_on_from_one_that_has_stood_in_and_crashed() {
 }
 
 #[test]
+fn one_that_starts_first_and_late_has_the_volumes_of_the_last_that_has_stood_in() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    make(&agent, "db", "10ms", &["--update-order", "start-first"]);
+    agent.must(&["service", "update", "-d", "--constraint-add", "node.labels.x==1", "db"]);
+    let running = || agent.must(&["ps", "-q"]);
+    // More often than the managers keep tasks.
+    for _ in 0..7 {
+        let before = running();
+        crash(&agent, "db");
+        until("another runs", running, |now| !now.is_empty() && *now != before);
+        until("it is known", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
+    }
+    let node = agent.must(&["node", "ls", "-q"]);
+    agent.must(&["node", "update", "--label-add", "x=1", node.trim()]);
+    waits_for(&agent, "db", "start kept", 1);
+}
+
+#[test]
+fn volumes_without_a_name_are_in_use_while_their_slot_has_no_container() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    make(&agent, "db", "100ms", &["--restart-condition", "none"]);
+    assert_ne!(agent.ctl(&["service", "update", "-q", "--args", "false", "db"]).code, 0);
+    let layers = || fs::read_dir(agent.dir().join("data/images/snapshots")).unwrap().count();
+    until("no layer is left", layers, |count| *count == 0);
+    agent.must(&["volume", "prune", "-f"]);
+    agent.must(&["service", "rollback", "-q", "db"]);
+    waits_for(&agent, "db", "start kept", 1);
+}
+
+#[test]
 fn a_services_long_lines_are_shown() {
     let _turn = turn();
     if skip() {

@@ -144,7 +144,7 @@ fn wire(node: &Node, mut volume: Volume, users: &[User]) -> v1::Volume {
 /// A container, or a task that is not over.
 struct User {
     name: String,
-    /// Those that it names, and its own.
+    /// Those that it names, and those without a name that it has.
     volumes: BTreeSet<String>,
 }
 
@@ -158,13 +158,14 @@ impl User {
 
 fn users_of(volume: &str, users: &[User]) -> Vec<String> {
     let users = users.iter().filter(|user| user.volumes.contains(volume));
-    users.map(|user| user.name.clone()).collect()
+    let names: BTreeSet<&String> = users.map(|user| &user.name).collect();
+    names.into_iter().cloned().collect()
 }
 
 /// All that are on the node.
 fn users(singles: &Singles) -> Result<Vec<User>, VolumeError> {
     let node = singles.node();
-    let mut owned = node.volumes.by_owner()?;
+    let mut owned = node.volumes.by_user()?;
     let mut own = |container: &str| owned.remove(container).unwrap_or_default();
     let mut users = Vec::new();
     for single in singles.all() {
@@ -173,16 +174,20 @@ fn users(singles: &Singles) -> Result<Vec<User>, VolumeError> {
     }
     let leaving: Vec<Task> = node.leaving().values().cloned().collect();
     for mut task in task::all(node).into_iter().chain(leaving) {
-        // The next of its slot goes on with what one has that is over.
+        let name = format!("{}.{}", task.service_name, task.slot);
         let is_over =
             node.statuses.status(&task.id).is_some_and(|status| status.state().is_terminal());
         if is_over && !node.images.has_snapshot(&task.id) {
+            // An update or a rollback goes on with those without a name, whatever has become of the layer.
+            if !task.spent {
+                users.push(User::new(name, own(&task.id), &ContainerSpec::default()));
+            }
             continue;
         }
         // With a placeholder that means nothing it gets no container.
         let _ = task::fill_in(node, &mut task);
         let spec = task.spec.unwrap_or_default().container.unwrap_or_default();
-        users.push(User::new(format!("{}.{}", task.service_name, task.slot), own(&task.id), &spec));
+        users.push(User::new(name, own(&task.id), &spec));
     }
     Ok(users)
 }

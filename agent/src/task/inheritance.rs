@@ -99,12 +99,13 @@ pub(super) async fn take_over(
         here.iter().filter(|(_, status)| gives(status)).map(|(one, _)| *one).collect();
     let mut others = here.iter().filter(|(_, status)| status.lineage != NO_LINEAGE);
     let beside = others.find(|_| lineage.is_none()).map(|(one, _)| *one);
-    for older in beside.iter().chain(&ended) {
-        let (volumes, from, to) = (node.clone(), older.task_id.clone(), task.id.clone());
+    let givers = beside.iter().chain(&ended).map(|one| one.task_id.clone());
+    for older in stand_in(node, task).into_iter().chain(givers) {
+        let (volumes, from, to) = (node.clone(), older.clone(), task.id.clone());
         let handed_over =
             tokio::task::spawn_blocking(move || volumes.volumes.hand_over(&from, &to)).await;
         let handed_over = handed_over.map_err(std::io::Error::from).flatten();
-        handed_over.map_err(|error| format!("the volumes of {}: {error}", older.task_id))?;
+        handed_over.map_err(|error| format!("the volumes of {older}: {error}"))?;
     }
     let mut goes_on = false;
     let mut had_layer = false;
@@ -135,6 +136,22 @@ pub(super) async fn take_over(
     };
     let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
     Ok(Inheritance { lineage: lineage.unwrap_or(own), afresh })
+}
+
+/// The last that has gone on with the slot's files here while this one got ready, of which that was not told.
+fn stand_in(node: &Node, task: &Task) -> Option<String> {
+    if task.predecessors.is_empty() {
+        return None;
+    }
+    let made = |task: &Task| task.meta.map_or(0, |meta| meta.created_version);
+    let is_later = |one: &Task| {
+        (&one.service_id, one.slot, one.job_iteration)
+            == (&task.service_id, task.slot, task.job_iteration)
+            && made(one) > made(task)
+            && desired(one) < TaskState::Remove
+            && node.statuses.status(&one.id).is_some_and(|status| status.lineage != NO_LINEAGE)
+    };
+    super::all(node).into_iter().filter(is_later).max_by_key(made).map(|one| one.id)
 }
 
 /// Takes the writable layer away of one that has ended, unless another attempt may come for it.

@@ -149,7 +149,8 @@ fn has_slot(store: &Store, service: &Service, slot: Slot) -> bool {
     slots.contains(&slot) || is_to_come
 }
 
-/// The service of which this task has something that is gone, or is about to go.
+/// The service of which this task has something that is gone, or is about to go; or which had no task when this one
+/// got its place, and has now.
 pub(crate) fn lost<'a>(store: &Store, task: &'a Task) -> Option<&'a str> {
     let namespaces = task.spec.namespaces_of();
     let is_there = |one: &&Companion| {
@@ -158,7 +159,15 @@ pub(crate) fn lost<'a>(store: &Store, task: &'a Task) -> Option<&'a str> {
             || !namespaces.contains(&one.service.as_str()) && are_taken_over(store, task, one);
         is_live || has_volumes()
     };
-    task.companions.iter().find(|one| !is_there(one)).map(|one| one.service.as_str())
+    let gone = task.companions.iter().find(|one| !is_there(one)).map(|one| one.service.as_str());
+    let has_come = |service: &&str| {
+        task.node.is_some()
+            && task.companions.iter().all(|one| one.service != *service)
+            && choose(store, task, service, Share::Volumes).is_some()
+    };
+    gone.or_else(|| {
+        shared(store, &task.spec).into_iter().map(|(service, _)| service).find(has_come)
+    })
 }
 
 /// Whether the volumes of one that has ended are still those of its service. The next of its slot has them on the
@@ -168,7 +177,12 @@ fn are_taken_over(store: &Store, task: &Task, ended: &Companion) -> bool {
     let Some(next) = heir(store, task, ended) else { return false };
     let is_of_run = |ended: &Arc<Task>| ended.job_iteration == next.job_iteration;
     let goes_on = !service.is_job() || store.task(ended.task).is_some_and(is_of_run);
-    next.id == ended.task || (next.node == task.node && goes_on)
+    let since = store.task(ended.task).map_or(task.order(), |ended| ended.order());
+    let mut later =
+        store.service_tasks(service.id).filter(|one| one.slot == ended.slot && one.order() > since);
+    // The slot was taken away in between.
+    let has_begun_anew = later.any(|one| one.predecessors.is_empty());
+    next.id == ended.task || (next.node == task.node && goes_on && !has_begun_anew)
 }
 
 /// What a task waits for whose companions have no container yet, in words. One that has no place yet has

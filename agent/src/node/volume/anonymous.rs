@@ -46,10 +46,7 @@ impl Volumes {
     }
 
     /// The volumes that were made for each container, or that it has inherited.
-    ///
-    /// # Errors
-    /// The folder can't be read.
-    pub(crate) fn by_owner(&self) -> Result<BTreeMap<String, Vec<String>>, VolumeError> {
+    fn by_owner(&self) -> Result<BTreeMap<String, Vec<String>>, VolumeError> {
         let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for entry in self.entries()? {
             let (own, name) = match entry.strip_prefix(INHERITED) {
@@ -58,6 +55,20 @@ impl Volumes {
             };
             if let Some((owner, name)) = Self::owner(own).zip(name) {
                 all.entry(owner.to_owned()).or_default().push(name);
+            }
+        }
+        Ok(all)
+    }
+
+    /// The same, with those that each has of others'.
+    ///
+    /// # Errors
+    /// The folder can't be read.
+    pub(crate) fn by_user(&self) -> Result<BTreeMap<String, Vec<String>>, VolumeError> {
+        let mut all = self.by_owner()?;
+        for name in self.entries()?.into_iter().filter(|name| is_anonymous(name)) {
+            for user in self.users(&name) {
+                all.entry(user).or_default().push(name.clone());
             }
         }
         Ok(all)

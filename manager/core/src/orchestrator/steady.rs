@@ -22,7 +22,7 @@ use super::{spend, stop, take_away};
 use crate::allocator;
 use crate::companion;
 use crate::context::{Context, earliest};
-use crate::store::{Attachment, Changes, Service, ServiceMode, Slot, Store, Task};
+use crate::store::{Attachment, Changes, Predecessor, Service, ServiceMode, Slot, Store, Task};
 
 pub(super) fn reconcile(
     store: &Store,
@@ -158,6 +158,10 @@ impl SlotPass<'_> {
                 stop(current, TaskState::Shutdown, reason, context, changes);
                 return self.fill(newest, context, changes);
             }
+            if let Some(predecessors) = self.newer_predecessors(current) {
+                changes.update(context, Task { predecessors, ..(**current).clone() });
+                return Some(self.pass.now);
+            }
             return self.settle(current, budget, context, changes);
         }
         let last = slots::last(self.pass.service, self.tasks);
@@ -237,6 +241,25 @@ impl SlotPass<'_> {
         };
         let wanted = || files::wanted_by(self.tasks, current.spec_version);
         is_next && wanted().first().is_some_and(|holder| holder.order() > current.order())
+    }
+
+    /// One without a place is to go where the slot's files are by now.
+    fn newer_predecessors(&self, current: &Task) -> Option<Vec<Predecessor>> {
+        if current.node.is_some() || self.tasks.last().is_some_and(|last| last.id == current.id) {
+            return None;
+        }
+        let now = self.predecessors(current.spec_version);
+        (now.first()?.task != current.predecessors.first()?.task).then_some(now)
+    }
+
+    fn predecessors(&self, spec_version: u64) -> Vec<Predecessor> {
+        let mut all = files::predecessors(self.tasks, spec_version);
+        for older in all.iter_mut().filter(|one| !one.same_spec) {
+            let is_live = self.live().any(|one| one.id == older.task);
+            older.beside =
+                self.pass.start_first && is_live && spec_version == self.pass.service.spec_version;
+        }
+        all
     }
 
     fn leaving(&self, task: &Task) -> Option<Leaving> {
@@ -465,11 +488,7 @@ impl SlotPass<'_> {
         }
         let place = (self.slot, self.tasks);
         let mut task = making::task(self.pass.service, (spec, spec_version), place, context);
-        for older in task.predecessors.iter_mut().filter(|one| !one.same_spec) {
-            let is_live = self.live().any(|one| one.id == older.task);
-            older.beside =
-                self.pass.start_first && is_live && spec_version == self.pass.service.spec_version;
-        }
+        task.predecessors = self.predecessors(spec_version);
         task.only_node = self.node;
         task.failures = failures;
         if let Some(until) = not_before {

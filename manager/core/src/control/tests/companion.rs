@@ -183,6 +183,29 @@ fn volumes_outlive_what_has_done_its_work_and_nobody_waits_for_none() {
     leader.deploy(&spec);
     leader.settle();
     leader.assert_as_wanted("without any");
+    declared(&mut spec, "data").mode = replicas(1);
+    leader.deploy(&spec);
+    leader.settle();
+    let has = |leader: &Leader| newest(leader, "t_app.1").companions.first().map(|one| one.task);
+    assert_eq!(has(&leader), Some(newest(&leader, "t_data.1").id), "it has one again");
+}
+
+#[test]
+fn a_slot_that_is_taken_away_and_back_at_once_has_other_volumes() {
+    let mut leader = Leader::new(1);
+    let mut spec = with_volumes();
+    leader.deploy(&spec);
+    leader.settle();
+    for count in [0, 1] {
+        declared(&mut spec, "data").mode = replicas(count);
+        leader.deploy(&spec);
+        leader.pass();
+    }
+    leader.settle();
+    let store = &leader.cluster.store;
+    let live = store.tasks().filter(|task| task.is_live() && &*task.service_name == "t_app");
+    let has: Vec<_> = live.map(|task| task.companions.first().map(|one| one.task)).collect();
+    assert_eq!(has, [Some(newest(&leader, "t_data.1").id)]);
 }
 
 /// Where tasks of the service run that are to go on, and how many there are to be.
