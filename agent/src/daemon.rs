@@ -341,6 +341,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     let statuses = StatusStore::new(records("agent", "agent")?, records("agent/tasks", "tasks")?);
     let subnet = config.data_dir.join("agent/subnet");
     let fabric = Fabric::open(network.clone(), &subnet).await?;
+    images.set_apart(fabric.apart());
     let hosts = Hosts::open(config.data_dir.join("agent/hosts"));
     Ok(Node::new(Shared {
         id: identity.node,

@@ -17,6 +17,7 @@ mod steps;
 mod waiting;
 
 use std::iter;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
@@ -148,6 +149,11 @@ impl ImageStore {
     /// From now on other nodes are asked for what is not here. Only the first ones count.
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
         let _ = self.inner.peers.set(peers);
+    }
+
+    /// From now on registries point to no address of which that says that it is a container's. Only the first one counts.
+    pub fn set_apart(&self, is_apart: impl Fn(IpAddr) -> bool + Send + Sync + 'static) {
+        let _ = self.inner.registries.apart.set(Arc::new(is_apart));
     }
 
     /// Waits until the disk has all images that are here: they outlive the host's end then.

@@ -202,7 +202,7 @@ impl Runner for Commands {
     }
 
     fn is_apart(&self, address: IpAddr) -> bool {
-        self.node().fabric.is_apart(address)
+        self.node().fabric.apart()(address)
     }
 
     fn mount_points(&self) -> &'static [&'static str] {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use ipnet::{IpNet, Ipv4Net};
 use shoal_network::{ApplyReport, Desired, Engine, Network, NetworkError};
@@ -34,7 +34,7 @@ pub(crate) struct Fabric {
     network: Network,
     parts: Mutex<Parts>,
     /// The subnets of the cluster's networks that this node is on.
-    subnets: RwLock<Vec<IpNet>>,
+    subnets: Arc<RwLock<Vec<IpNet>>>,
 }
 
 #[derive(Default)]
@@ -83,7 +83,7 @@ impl Fabric {
             subnet6: None,
             pairs: Default::default(),
         };
-        Ok(Self { engine, network, parts: Mutex::default(), subnets: RwLock::default() })
+        Ok(Self { engine, network, parts: Mutex::default(), subnets: Arc::default() })
     }
 
     /// The node's own network.
@@ -91,11 +91,14 @@ impl Fabric {
         &self.network
     }
 
-    /// Whether an address is on a network of the cluster. The host reaches all of them, containers of the node's own
+    /// Tells whether an address is on a network of the cluster. The host reaches all of them, containers of the node's own
     /// network none.
-    pub(crate) fn is_apart(&self, address: IpAddr) -> bool {
-        let subnets = self.subnets.read().unwrap_or_else(PoisonError::into_inner);
-        subnets.iter().any(|subnet| subnet.contains(&address))
+    pub(crate) fn apart(&self) -> impl Fn(IpAddr) -> bool + use<> {
+        let subnets = Arc::clone(&self.subnets);
+        move |address| {
+            let subnets = subnets.read().unwrap_or_else(PoisonError::into_inner);
+            subnets.iter().any(|subnet| subnet.contains(&address))
+        }
     }
 
     /// An address of it that is not among those in use; none when it is full.

@@ -527,7 +527,7 @@ mod tests {
     async fn a_download_is_what_its_checksum_says_or_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
-        let (url, reach) = (serve("text").await, Reach::new("127.0.0.1"));
+        let (url, reach) = (serve("text").await, Reach::new("127.0.0.1", Arc::new(|_| false)));
         let get = async |content: &str| {
             let checksum = Digest::of(content.as_bytes());
             download(&store.inner, &url, None, Some(&checksum), &reach).await

@@ -308,7 +308,7 @@ mod tests {
     async fn git_reaches_others_and_not_this_node() {
         let port = server(&["hello"]).await;
         let none = || Matcher::builder().build();
-        let open = Gate::with(Reach::new("127.0.0.1"), none()).await.unwrap();
+        let open = Gate::with(Reach::new("127.0.0.1", Arc::new(|_| false)), none()).await.unwrap();
         assert_eq!(ask(&open, "127.0.0.1", port).await, (DONE, "hello".to_owned()));
         let gate = Gate::with(strangers(), none()).await.unwrap();
         for host in ["127.0.0.1", "localhost", "::1", "169.254.169.254", "2130706433"] {
@@ -330,7 +330,10 @@ mod tests {
     #[tokio::test]
     async fn who_says_nothing_holds_few_descriptors_and_keeps_git_from_nothing() {
         let port = server(&["hello"]).await;
-        let gate = Gate::with(Reach::new("127.0.0.1"), Matcher::builder().build()).await.unwrap();
+        let gate =
+            Gate::with(Reach::new("127.0.0.1", Arc::new(|_| false)), Matcher::builder().build())
+                .await
+                .unwrap();
         let mut silent = Vec::new();
         for _ in 0..=MOST_STRANGERS {
             silent.push(TcpStream::connect((Ipv4Addr::LOCALHOST, gate.port)).await.unwrap());

@@ -20,7 +20,7 @@ use reqwest::{Method, StatusCode, Url};
 
 use super::auth::Authorization;
 use super::config::{Trust, is_loopback};
-use super::reach::Reach;
+use super::reach::{Apart, Reach};
 use super::upload::Part;
 use super::{RegistryError, tls};
 
@@ -85,21 +85,25 @@ impl Client {
         host: &str,
         put_at: Option<PathBuf>,
         trust: &Trust,
+        apart: Apart,
     ) -> Result<Self, RegistryError> {
-        let reach = Reach::new(host);
+        let reach = Reach::new(host, apart);
         // This node's certificate is for the registry alone.
         let others = Trust { own: None, ..trust.clone() };
         let build = |builder: reqwest::ClientBuilder| {
             // A proxy's loopback is not ours.
             let builder = if is_loopback(name) { builder.no_proxy() } else { builder };
-            builder.build().expect("a client of fixed settings")
+            builder
+                .dns_resolver(Arc::new(reach.clone()))
+                .build()
+                .expect("a client of fixed settings")
         };
         Ok(Self {
             name: name.into(),
             host: host.into(),
             put_at,
             registry: build(builder(trust)?),
-            others: build(builder(&others)?.dns_resolver(Arc::new(reach.clone()))),
+            others: build(builder(&others)?),
             reach,
         })
     }
@@ -114,7 +118,7 @@ impl Client {
             put_at: None,
             registry: client.clone(),
             others: client,
-            reach: Reach::new(name),
+            reach: Reach::new(name, Arc::new(|_| false)),
         })
     }
 
@@ -314,7 +318,9 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let port = listener.local_addr().unwrap().port();
-        let client = Client::new("192.0.2.1", "192.0.2.1", None, &Trust::default()).unwrap();
+        let client =
+            Client::new("192.0.2.1", "192.0.2.1", None, &Trust::default(), Arc::new(|_| false))
+                .unwrap();
         for host in ["127.0.0.1", "localhost", "0x7f.1", "[::ffff:127.0.0.1]", "0"] {
             let url = Url::parse(&format!("http://{host}:{port}/?key=SECRET")).unwrap();
             let error =

@@ -132,7 +132,14 @@ mod tests {
             host: "192.0.2.1".to_owned(),
             repository: "app".to_owned(),
             base: Url::parse("https://192.0.2.1/v2/").unwrap(),
-            client: Client::new("192.0.2.1", "192.0.2.1", None, &Trust::default()).unwrap(),
+            client: Client::new(
+                "192.0.2.1",
+                "192.0.2.1",
+                None,
+                &Trust::default(),
+                std::sync::Arc::new(|_| false),
+            )
+            .unwrap(),
             scopes: Vec::new(),
             credentials: Some(Credentials::Password { username: "u".into(), password: "p".into() }),
             authorization: Mutex::new(Authorization::None),

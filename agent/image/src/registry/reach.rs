@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nix::ifaddrs::getifaddrs;
 use reqwest::Url;
@@ -26,41 +26,51 @@ pub(crate) struct Reach(Arc<Settings>);
 /// Whether an address is a container's that strangers don't reach.
 pub(crate) type Apart = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
+/// Who reaches an address. A registry points to nothing that is nearer than it is itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Nearness {
+    /// Others than this node do.
+    Afar,
+    /// A container's. The host has ways to all of them, others have not.
+    Apart,
+    /// This machine, or its link.
+    Here,
+}
+
 struct Settings {
     /// The registry's own host; none for strangers.
     registry: Option<String>,
+    /// The furthest that its name has meant. Who owns the name can have it mean this machine too, but not this alone: he
+    /// has to answer.
+    furthest: Mutex<Option<Nearness>>,
     /// Hosts of the operator's proxies, which are often on this machine.
     proxies: BTreeSet<String>,
-    /// None for registries.
-    apart: Option<Apart>,
+    apart: Apart,
 }
 
 impl Reach {
-    /// For what a registry points to.
-    pub(crate) fn new(registry: &str) -> Self {
-        Self::with(Some(registry.to_owned()), None)
+    /// For a registry, and what it points to.
+    pub(crate) fn new(registry: &str, apart: Apart) -> Self {
+        Self::with(Some(registry.to_owned()), apart)
     }
 
     /// For what people name who may be anybody, as Dockerfiles do. This node's own addresses are as near then as its
-    /// loopback: what listens there may be for its neighbours alone. The host has ways to all containers, strangers
-    /// have not: `apart` knows which ones they are kept from.
+    /// loopback: what listens there may be for its neighbours alone.
     pub(crate) fn of_strangers(apart: Apart) -> Self {
-        Self::with(None, Some(apart))
+        Self::with(None, apart)
     }
 
-    fn with(registry: Option<String>, apart: Option<Apart>) -> Self {
+    fn with(registry: Option<String>, apart: Apart) -> Self {
         let variables = ["http_proxy", "https_proxy", "all_proxy"];
         let values = variables.iter().flat_map(|name| [name.to_string(), name.to_uppercase()]);
         let proxies = values.filter_map(|name| proxy_host(&std::env::var(name).ok()?)).collect();
-        Self(Arc::new(Settings { registry, proxies, apart }))
+        Self(Arc::new(Settings { registry, furthest: Mutex::default(), proxies, apart }))
     }
 
     /// May this host, which is not the registry's own, be asked? A name's addresses are looked at
     /// when it is resolved.
     pub(crate) fn check(&self, host: &str) -> Result<(), Near> {
-        let registry = self.0.registry.as_deref().and_then(literal);
-        let is_near = literal(host).is_some_and(|address| self.is_near(address))
-            && !registry.is_some_and(is_near);
+        let is_near = literal(host).is_some_and(|address| self.nearness(address) > self.nearest());
         match is_near || self.0.proxies.contains(host) {
             true => Err(Near(host.to_owned())),
             false => Ok(()),
@@ -76,25 +86,42 @@ impl Reach {
         self.clone().addresses(host.trim_matches(['[', ']']).to_owned()).await
     }
 
-    fn is_near(&self, address: IpAddr) -> bool {
-        let is_apart = |apart: &Apart| apart(address.to_canonical()) || is_own(address);
-        is_near(address) || self.0.apart.as_ref().is_some_and(is_apart)
+    fn nearness(&self, address: IpAddr) -> Nearness {
+        if is_near(address) || self.0.registry.is_none() && is_own(address) {
+            Nearness::Here
+        } else if (self.0.apart)(address.to_canonical()) {
+            Nearness::Apart
+        } else {
+            Nearness::Afar
+        }
+    }
+
+    /// That may be asked.
+    fn nearest(&self) -> Nearness {
+        let own = self.0.registry.as_deref().and_then(literal).map(|own| self.nearness(own));
+        own.or_else(|| *self.furthest()).unwrap_or(Nearness::Afar)
+    }
+
+    fn furthest(&self) -> MutexGuard<'_, Option<Nearness>> {
+        self.0.furthest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn addresses(self, name: String) -> io::Result<Vec<SocketAddr>> {
-        let all: Vec<_> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
-        let near = |address: &SocketAddr| self.is_near(address.ip());
-        if self.0.proxies.contains(&name) || !all.iter().any(near) {
-            return Ok(all);
+        let all = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
+        self.choose(&name, all).map_err(io::Error::other)
+    }
+
+    /// Those of a name's addresses that may be asked.
+    fn choose(&self, name: &str, mut all: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, Near> {
+        if self.0.registry.as_deref() == Some(name) {
+            let mut furthest = self.furthest();
+            *furthest = all.iter().map(|one| self.nearness(one.ip())).chain(*furthest).min();
         }
-        // A registry that is here itself, under whatever name, may have its token service here.
-        if let Some(registry) = &self.0.registry {
-            let registry = registry.trim_matches(['[', ']']);
-            if tokio::net::lookup_host((registry, 0)).await?.any(|address| near(&address)) {
-                return Ok(all);
-            }
+        if !self.0.proxies.contains(name) {
+            let nearest = self.nearest();
+            all.retain(|one| self.nearness(one.ip()) <= nearest);
         }
-        Err(io::Error::other(Near(name)))
+        if all.is_empty() { Err(Near(name.to_owned())) } else { Ok(all) }
     }
 }
 
@@ -169,15 +196,33 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_registry_that_is_near_points_to_what_is() {
-        let distant = Reach::new("192.0.2.1");
+        let distant = Reach::new("192.0.2.1", Arc::new(|_| false));
         for host in ["127.0.0.1", "[::1]", "169.254.169.254", "[fe80::1]"] {
             assert!(distant.check(host).is_err(), "{host}");
-            assert!(Reach::new("127.0.0.1").check(host).is_ok(), "{host}");
+            assert!(Reach::new("127.0.0.1", Arc::new(|_| false)).check(host).is_ok(), "{host}");
         }
         assert!(distant.check("10.0.0.1").is_ok());
         assert!(distant.clone().addresses("localhost".to_owned()).await.is_err());
-        let here = Reach::new("localhost").addresses("localhost".to_owned()).await;
+        let here =
+            Reach::new("localhost", Arc::new(|_| false)).addresses("localhost".to_owned()).await;
         assert!(!here.unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_name_that_has_meant_another_host_never_means_this_one() {
+        let reach =
+            Reach::new("evil", Arc::new(|address| address == IpAddr::from([10, 208, 4, 2])));
+        let choose = |name: &str, all: &[&str]| {
+            let all = all.iter().map(|one| SocketAddr::new(one.parse().unwrap(), 0)).collect();
+            reach.choose(name, all).unwrap_or_default().len()
+        };
+        assert_eq!(choose("evil", &["10.208.4.2"]), 1);
+        assert!(reach.check("10.208.4.2").is_ok() && reach.check("127.0.0.1").is_err());
+        assert_eq!(choose("evil", &["127.0.0.9", "192.0.2.1"]), 1);
+        for name in ["evil", "other"] {
+            assert_eq!(choose(name, &["127.0.0.1", "10.208.4.2"]), 0, "{name}");
+        }
+        assert!(reach.check("10.208.4.2").is_err());
     }
 
     #[tokio::test]
@@ -194,7 +239,10 @@ mod tests {
         if own.connect("192.0.2.1:9").is_ok() {
             let address = own.local_addr().unwrap().ip().to_string();
             assert!(reach.check(&address).is_err(), "{address}");
-            assert!(Reach::new("192.0.2.1").check(&address).is_ok(), "a registry may be here");
+            assert!(
+                Reach::new("192.0.2.1", Arc::new(|_| false)).check(&address).is_ok(),
+                "a registry may be here"
+            );
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use reqwest::Url;
@@ -11,6 +11,7 @@ use super::auth::Authorization;
 use super::client::Client;
 use super::config::{RegistryConfig, Trust, address, is_loopback};
 use super::credentials::{Credentials, Logins};
+use super::reach::Apart;
 use super::{Mirror, RegistryError, Session};
 use crate::reference::Reference;
 use crate::signature::{self, PublicKey};
@@ -29,6 +30,8 @@ pub(crate) struct Registries {
     clients: Mutex<HashMap<String, (Files, Client)>>,
     /// When mirrors were found to be away.
     failed: Mutex<HashMap<String, Instant>>,
+    /// Known once the node has its network.
+    pub(crate) apart: Arc<OnceLock<Apart>>,
 }
 
 /// The files that a client has its authorities and its own certificate from, as they were then. When one
@@ -37,7 +40,7 @@ type Files = Vec<(PathBuf, Option<(SystemTime, u64)>)>;
 
 impl Registries {
     pub(crate) fn new(config: RegistryConfig) -> Self {
-        Self { config, clients: Mutex::default(), failed: Mutex::default() }
+        Self { config, clients: Mutex::default(), failed: Mutex::default(), apart: Arc::default() }
     }
 
     /// The keys one of which has to have signed an image; none when it needs no signature.
@@ -149,9 +152,11 @@ impl Registries {
             return Ok(client.clone());
         }
         let address = base.host_str().unwrap_or_default();
+        let known = Arc::clone(&self.apart);
+        let apart = Arc::new(move |address| known.get().is_some_and(|apart| apart(address)));
         let client = match self.config.socket(host) {
             Some(socket) => Client::at_socket(host, socket)?,
-            None => Client::new(host, address, self.config.ca_place(host), trust)?,
+            None => Client::new(host, address, self.config.ca_place(host), trust, apart)?,
         };
         if clients.len() >= MAX_CLIENTS {
             clients.clear();
