@@ -69,6 +69,9 @@ pub struct Network {
 }
 
 impl Network {
+    /// The id of a node's own network. Other nodes have the same addresses on theirs.
+    pub const OWN: &str = "local";
+
     /// The IPv6 address that goes with an IPv4 one. Who holds the one holds the other.
     #[must_use]
     pub fn second(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {

@@ -225,7 +225,7 @@ impl Engine {
         applied.host.reserved = sysctl::reserved_ports();
         let lacks_port = !ports.is_empty() || applied.host.dns.values().any(Option::is_none);
         applied.next_try = lacks_port.then(|| Instant::now() + TRY);
-        let views = View::all(&answering, &marks, &applied.host);
+        let mut views = View::all(&answering, &marks, &applied.host);
         // Without a network there is nothing to reach elsewhere, and nobody to be reached.
         let others = possible.overlay.as_ref().filter(|_| !desired.networks.is_empty());
         let Shared { netlink, names, .. } = &*self.shared;
@@ -233,6 +233,11 @@ impl Engine {
         // there is no way yet.
         let (narrow, device) = (applied.host.narrow.clone(), names.overlay());
         let overlay = applied.overlay.apply(netlink, &device, others, &views, &narrow).await.err();
+        if applied.overlay.lacks_device() {
+            let all = views.iter_mut().filter_map(|view| view.others.as_mut());
+            all.for_each(|others| others.are_heard = false);
+            applied.next_try = Some(Instant::now() + TRY);
+        }
         self.put_in_force(&mut applied, &views).await?;
         applied.led.follow(&views);
         applied.desired = Some(Arc::clone(&desired));

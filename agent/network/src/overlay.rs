@@ -308,6 +308,7 @@ impl Overlay {
             }
             link::delete(netlink, device).await?;
         }
+        self.own = None;
         self.forget_known();
         let what = format!("make the VXLAN device {device}; does this kernel have VXLAN?");
         let mtu = link::mtu_of(netlink, own).await?.saturating_sub(OVERHEAD);
@@ -324,6 +325,11 @@ impl Overlay {
         bring_up(netlink, index, device).await?;
         self.own = Some(own);
         Ok(index)
+    }
+
+    /// It has failed before its device was up: somebody else may have the port.
+    pub(crate) fn lacks_device(&self) -> bool {
+        self.incomplete && self.own.is_none()
     }
 
     /// Takes all of it away; nothing is wanted any more.

@@ -15,9 +15,10 @@ use crate::overlay;
 use crate::view::{Device, Family, Others, Range, View};
 use balance::Balance;
 use chains::{
-    ARRIVING, BETWEEN_NODES, CHAINS, FROM_NODES, IDLE_PORTS, NEIGHBOURS, NO_IPV6, NOT_LINK_LOCAL,
-    OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM, STRANGE_ERRORS, STRANGERS, TOLD_APART, UNSPECIFIED,
-    WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS, WRAPPED_BY_PROGRAMS, WRAPPED_IN, WRAPPED_OUT,
+    ARRIVING, BETWEEN_NODES, CHAINS, FROM_NODES, IDLE_PORTS, NEIGHBOURS, NO_IPV6, NOT_HEARD,
+    NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM, STRANGE_ERRORS, STRANGERS, TOLD_APART,
+    UNSPECIFIED, WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS, WRAPPED_BY_PROGRAMS, WRAPPED_IN,
+    WRAPPED_OUT,
 };
 
 /// The rules of a table for each family of addresses.
@@ -243,10 +244,13 @@ fn table(names: &Names, view: &View) -> Table {
     let mut own_address = String::new();
     if let Some(others) = &view.others {
         homes = nodes(&mut text, others, at_home.place);
+        let shared = view.networks.iter().filter(|network| network.is_shared);
+        let shared: Vec<String> = shared.map(|network| network.subnet.to_string()).collect();
+        set(&mut text, "set shared", "ADDRESS; flags interval", &shared);
         chains.push_str(OVERLAY);
         if family == Family::V4 {
             chains.push_str(OVERLAY_V4);
-            between_nodes = BETWEEN_NODES;
+            between_nodes = if others.are_heard { BETWEEN_NODES } else { NOT_HEARD };
             wrapped_by_others = WRAPPED_BY_OTHERS;
             (wrapped_in, wrapped_out) = (WRAPPED_IN, WRAPPED_OUT);
         }

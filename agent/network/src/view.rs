@@ -75,6 +75,8 @@ pub(crate) struct Range {
     pub(crate) subnet: IpNet,
     pub(crate) gateway: IpAddr,
     pub(crate) internal: bool,
+    /// Its addresses mean the same containers on all nodes.
+    pub(crate) is_shared: bool,
     /// The gateway's port for names, if it has one.
     pub(crate) dns: Option<u16>,
 }
@@ -113,6 +115,8 @@ pub(crate) struct Others {
     pub(crate) marks: Vec<(Ipv4Addr, u32)>,
     /// Which container is on which of them.
     pub(crate) homes: BTreeMap<IpAddr, Ipv4Addr>,
+    /// What they send to containers here is let in. Not while any login may have the port that it comes to.
+    pub(crate) are_heard: bool,
 }
 
 impl Family {
@@ -139,7 +143,8 @@ impl Family {
         };
         let gateway = self.of(network, network.gateway)?;
         let dns = host.dns.get(&gateway).copied().unwrap_or(Some(dns::PORT));
-        Some(Range { subnet, gateway, internal: network.internal, dns })
+        let is_shared = network.id != Network::OWN;
+        Some(Range { subnet, gateway, internal: network.internal, is_shared, dns })
     }
 
     pub(crate) fn has(self, address: IpAddr) -> bool {
@@ -193,6 +198,7 @@ impl View {
                 own: overlay.own,
                 marks: marks.iter().collect(),
                 homes: overlay.routes.iter().filter_map(home).collect(),
+                are_heard: true,
             }
         });
         let mut balanced = Vec::new();

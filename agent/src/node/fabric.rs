@@ -75,7 +75,7 @@ impl Fabric {
             }
         };
         let network = Network {
-            id: "local".to_owned(),
+            id: Network::OWN.to_owned(),
             name: NAME.to_owned(),
             subnet,
             gateway: Ipv4Addr::from(u32::from(subnet.network()) + 1),

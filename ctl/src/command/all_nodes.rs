@@ -16,7 +16,7 @@ pub(super) async fn each(
     if !is_all {
         return work(client).await;
     }
-    let nodes = client.control.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
+    let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
     let mut code = ExitCode::SUCCESS;
     for node in nodes {
         let name = node.spec.unwrap_or_default().name;

@@ -54,7 +54,10 @@ impl Complete {
                 .await
                 .ok()
                 .and_then(Result::ok)
-                .unwrap_or_default(),
+                .into_iter()
+                .flatten()
+                .filter(|name| is_plain(name))
+                .collect(),
             Wanted::Files => Vec::new(),
         };
         words.iter_mut().for_each(|word| word.insert_str(0, &option));
@@ -63,6 +66,12 @@ impl Complete {
         words.dedup();
         words.iter().try_for_each(output::line)
     }
+}
+
+/// Whether it is one word to every shell, and no option. Bash puts it on the line as it is, and a node says its own name.
+fn is_plain(name: &str) -> bool {
+    !name.starts_with('-')
+        && name.chars().all(|one| one.is_alphanumeric() || "_-.:/=@+".contains(one))
 }
 
 /// The words with a last one such as `--network=ne` as two, and what of it stands before the value.
@@ -234,7 +243,8 @@ pub(super) async fn of_kind(client: &mut Client, kind: &str) -> anyhow::Result<V
             networks.map(|one| one.spec.unwrap_or_default().name).collect()
         }
         "NODE" => {
-            let found = client.control.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
+            let found =
+                client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
             found.into_iter().map(|one| one.spec.unwrap_or_default().name).collect()
         }
         "SERVICE" => {
@@ -262,6 +272,16 @@ pub(super) async fn of_kind(client: &mut Client, kind: &str) -> anyhow::Result<V
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_name_is_offered_that_a_shell_would_act_on() {
+        for name in ["web.1", "127.0.0.1:5000/a_b:1", "web:", "web=", "küche"] {
+            assert!(is_plain(name), "{name}");
+        }
+        for name in ["a;id", "a b", "$(id)", "`id`", "a>b", "a*", "!!", "~", "--force"] {
+            assert!(!is_plain(name), "{name}");
+        }
+    }
 
     fn at(line: &str) -> Wanted {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();

@@ -246,7 +246,8 @@ fn labels(list: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
-    let mut nodes = client.control.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
+    let mut nodes =
+        client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
     nodes.retain(|node| matches(&args.filter, node));
     nodes.sort_by_cached_key(|node| node.spec.as_ref().map(|spec| natural(&spec.name)));
     let answering = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;

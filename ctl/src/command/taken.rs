@@ -11,7 +11,7 @@ use crate::output;
 
 /// Says so of the services, where it is so. What can't be asked is left out: the services themselves are up.
 pub(crate) async fn tell(client: &mut Client, services: impl Iterator<Item = &str>) {
-    let Ok(nodes) = client.control.list_nodes(ListNodesRequest {}).await else { return };
+    let Ok(nodes) = client.control.list_nodes(ListNodesRequest::default()).await else { return };
     let nodes = nodes.into_inner().nodes;
     if nodes.iter().all(|node| of(node).is_empty()) {
         return;

@@ -93,7 +93,7 @@ async fn find(
     for request in requests {
         tasks.extend(client.control.list_tasks(request.clone()).await?.into_inner().tasks);
     }
-    let nodes = client.control.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
+    let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
     let notes = taken::words(&tasks, &nodes);
     let listed = |node: Node| {
         let is_down = node.status.is_some_and(|status| status.state() == NodeState::Down);

@@ -30,12 +30,21 @@ impl Rules {
     #[must_use]
     pub fn of(spec: &TaskSpec) -> Self {
         let Some(placement) = &spec.placement else { return Self::default() };
+        Self {
+            platforms: placement.platforms.clone(),
+            ..Self::of_constraints(&placement.constraints)
+        }
+    }
+
+    /// The same of constraints alone.
+    #[must_use]
+    pub fn of_constraints(texts: &[String]) -> Self {
         let nothing = "node.id==nothing".parse::<Constraint>();
-        let constraints = placement.constraints.iter().filter_map(|text| {
+        let constraints = texts.iter().filter_map(|text| {
             let rule = text.parse::<Constraint>().or_else(|_| nothing.clone()).ok()?;
             Some((rule, text.clone()))
         });
-        Self { constraints: constraints.collect(), platforms: placement.platforms.clone() }
+        Self { constraints: constraints.collect(), platforms: Vec::new() }
     }
 
     /// Every node meets them.

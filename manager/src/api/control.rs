@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use shoal_core::orchestrator::counts;
+use shoal_core::placement::Rules;
 use shoal_core::store::Task;
 use shoal_core::{lookup, network, registry};
 use shoal_proto::v1::control_server::Control;
@@ -48,7 +49,9 @@ impl Control for Api {
     ) -> Result<Response<ListNodesResponse>, Status> {
         let store = self.store_for(&request).await?;
         let group = nodes::Group::of(&self.shared.raft);
-        let nodes = store.nodes().map(|node| nodes::shown(&store, &group, node));
+        let rules = Rules::of_constraints(&request.into_inner().constraints);
+        let nodes = store.nodes().filter(|node| rules.broken(node).is_none());
+        let nodes = nodes.map(|node| nodes::shown(&store, &group, node));
         Ok(Response::new(ListNodesResponse { nodes: nodes.collect() }))
     }
 

@@ -4256,8 +4256,12 @@ impl ::prost::Name for GetInfoResponse {
         "/shoal.v1.GetInfoResponse".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListNodesRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNodesRequest {
+    /// Only those that meet all of these, as in a Placement.
+    #[prost(string, repeated, tag = "1")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 impl ::prost::Name for ListNodesRequest {
     const NAME: &'static str = "ListNodesRequest";
     const PACKAGE: &'static str = "shoal.v1";

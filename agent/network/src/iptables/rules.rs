@@ -206,7 +206,11 @@ impl Writer<'_> {
     fn wraps_nothing(&mut self) {
         let (veths, inside) = (self.veths(), self.chains.named("INSIDE"));
         let wrapped = format!("-p udp -m udp --dport {}", overlay::PORT);
-        self.add(Table::Filter, "FORWARD", format!("-i {veths} {wrapped} -j {inside}"));
+        // Answers of containers elsewhere leave under this node's address, and may get that port only here.
+        let elsewhere = self.view.others.as_ref().map(|_| self.names.overlay());
+        for from in [veths].into_iter().chain(elsewhere) {
+            self.add(Table::Filter, "FORWARD", format!("-i {from} {wrapped} -j {inside}"));
+        }
         self.each(Table::Filter, "INSIDE", |one| format!("-d {} -j RETURN", one.subnet));
         self.add(Table::Filter, "INSIDE", "-j DROP".to_owned());
         self.forges_nothing();
@@ -225,7 +229,7 @@ impl Writer<'_> {
         let nodes = self.chains.named("NODES");
         let rule = format!("-p udp -m udp --dport {} -j {nodes}", overlay::PORT);
         self.add(Table::Filter, "INPUT", rule);
-        for (peer, _) in &others.marks {
+        for (peer, _) in others.marks.iter().filter(|_| others.are_heard) {
             self.add(Table::Filter, "NODES", format!("-s {peer} -j RETURN"));
         }
         self.add(Table::Filter, "NODES", "-j DROP".to_owned());
@@ -339,7 +343,9 @@ impl Writer<'_> {
             self.add(Table::Mangle, "PREROUTING", format!("{arrive} -j {arriving}"));
             let apart = self.chains.named("APART");
             self.add(Table::Raw, "PREROUTING", format!("-i {device} -j {apart}"));
-            self.each(Table::Raw, "APART", |one| format!("-s {} -j RETURN", one.subnet));
+            for Range { subnet, .. } in self.view.networks.iter().filter(|one| one.is_shared) {
+                self.add(Table::Raw, "APART", format!("-s {subnet} -j RETURN"));
+            }
         }
         for (peer, mark) in &others.marks {
             let [a, b, c, d, e, f] = hardware_address(*peer);

@@ -115,8 +115,9 @@ pub(super) const OVERLAY: &str = r#"
 "#;
 
 /// A client may use one port of its own for connections by two nodes, which would look the same here: those
-/// of each node are a zone, and the container sees another port where two meet.
-pub(super) const TOLD_APART: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr != @subnets \
+/// of each node are a zone, and the container sees another port where two meet. So are containers of two nodes' own networks,
+/// which have the same addresses.
+pub(super) const TOLD_APART: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr != @shared \
      ct original zone set ether saddr map @zones\n";
 
 /// There is no such user; a packet without a socket has none at all, and matches nothing.
@@ -140,6 +141,7 @@ pub(super) const OVERLAY_V4: &str = r#"  chain by_a_detour {
 /// What is between nodes comes from them alone; there is much of it, so it comes first.
 pub(super) const BETWEEN_NODES: &str = "    udp dport OVERLAY_PORT FAMILY saddr @peers accept
     udp dport OVERLAY_PORT drop\n";
+pub(super) const NOT_HEARD: &str = "    udp dport OVERLAY_PORT drop\n";
 
 /// What is wrapped for another node is believed there, at each of its addresses and whether this one has anything
 /// to send it or not: only the kernel of a node wraps, never who sends by it.
@@ -160,9 +162,11 @@ pub(super) const WRAPPED_OUT: &str = "    udp dport OVERLAY_PORT FAMILY daddr @p
 pub(super) const STRANGE_ERRORS: &str = "    iifname \"VETHS\" ct state related \
      FAMILY saddr . ct original FAMILY saddr != @own FAMILY saddr . ct reply FAMILY saddr != @own drop\n";
 
-/// The same by hosts that this one relays for.
+/// The same by hosts that this one relays for, and by containers elsewhere: their answers leave under this node's address,
+/// and may get that port only here.
 pub(super) const WRAPPED_BY_OTHERS: &str =
-    "    udp dport OVERLAY_PORT FAMILY daddr @peers FAMILY saddr != @peers drop\n";
+    "    udp dport OVERLAY_PORT FAMILY daddr @peers FAMILY saddr != @peers drop
+    udp dport OVERLAY_PORT iifname \"OVERLAY_DEVICE\" FAMILY daddr != @subnets drop\n";
 
 /// What another node has let pass.
 pub(super) const FROM_NODES: &str =

@@ -95,6 +95,35 @@ pub(crate) fn no_neighbour_sends_as_a_container() {
     }
 }
 
+pub(crate) fn who_has_the_overlays_port_reads_nothing() {
+    let other = neighbour("up0", "192.0.2");
+    let (own, peer) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
+    let peers = [(peer, Peer { port: 2377, is_silent: false })].into();
+    let overlay = Overlay { own, peers, routes: Default::default() };
+    let desired = Desired { overlay: Some(overlay), ..desired() };
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let login = || UdpSocket::bind("0.0.0.0:2377");
+            let login = until("the port is free", login, Result::is_ok).await.unwrap();
+            let engine = lab::engine(kind, dir.path()).await;
+            assert!(engine.apply(&desired).await.unwrap().overlay.is_some(), "{kind}");
+            let node = lab::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            node.send_to(b"secret", (own, 2377)).unwrap();
+            assert!(reaches(&other, "192.0.2.1"), "it has come by now");
+            login.set_nonblocking(true).unwrap();
+            assert!(login.recv(&mut [0; 8]).is_err(), "{kind}");
+            drop(login);
+            let rules = || run("sh", &["-c", "nft list ruleset; iptables-save -t filter"]);
+            let is_heard = |rules: &String| {
+                rules.contains("@peers accept") || rules.contains("NODES -s 192.0.2.2")
+            };
+            until(&format!("{kind}: other nodes are heard"), rules, is_heard).await;
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
 /// Rules and routes, as far as they are of the engine's making or needed by it.
 fn ways() -> BTreeSet<String> {
     let all = [

@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 13] = [
+const TESTS: [(&str, fn()); 14] = [
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
@@ -37,6 +37,10 @@ const TESTS: [(&str, fn()); 13] = [
     (
         "guarded::what_somebody_takes_away_is_made_anew",
         guarded::what_somebody_takes_away_is_made_anew,
+    ),
+    (
+        "guarded::who_has_the_overlays_port_reads_nothing",
+        guarded::who_has_the_overlays_port_reads_nothing,
     ),
     ("guarded::a_host_is_as_it_was", guarded::a_host_is_as_it_was),
     (

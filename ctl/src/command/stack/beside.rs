@@ -236,7 +236,7 @@ async fn check_moves(
         .filter_map(|summary| summary.service?.spec)
         .map(|spec| (spec.name.clone(), spec))
         .collect();
-    let nodes = client.control.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
+    let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
     for service in staying.keys() {
         let own = stack.spec.services.get(*service).and_then(|one| one.spec.as_ref());
         let Some(old) = own.and_then(|own| there.get(&own.name)) else { continue };

@@ -195,7 +195,8 @@ pub(super) async fn before_deploy(
     }
     let mut jobs = job::all(&builds, &Written::of(stack), |name| image_of(stack, name))?;
     if jobs.iter().any(|job| job.spec.platforms.len() > 1) {
-        let nodes = client.control.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
+        let nodes =
+            client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
         let used = nodes.into_iter().filter_map(|node| node.description?.platform);
         let used: Vec<Platform> = used.collect();
         jobs.iter_mut().for_each(|job| only_for(&mut job.spec.platforms, &used));

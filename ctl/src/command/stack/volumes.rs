@@ -56,7 +56,8 @@ impl Volumes {
             outcome.add(removed, |()| format!("Removing volume {name}"))?;
         }
         let own = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
-        let nodes = client.control.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
+        let nodes =
+            client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
         for node in nodes.into_iter().filter(|node| node.id != own) {
             let mut names = node.description.unwrap_or_default().volumes;
             names.retain(|name| self.have(name));

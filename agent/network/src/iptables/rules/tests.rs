@@ -37,6 +37,7 @@ fn range(number: u8) -> Range {
         subnet: format!("10.{number}.0.0/24").parse().unwrap(),
         gateway: address(number, 1),
         internal: false,
+        is_shared: true,
         dns: Some(5453),
     }
 }
@@ -127,6 +128,7 @@ fn a_port_that_leads_nowhere_refuses_in_the_words_of_its_protocol() {
 fn others(home: IpAddr) -> Others {
     let node = |last: u8| Ipv4Addr::new(192, 0, 2, last);
     Others {
+        are_heard: true,
         own: node(11),
         marks: vec![(node(12), overlay::MARK | 1), (node(13), overlay::MARK | 2)],
         homes: BTreeMap::from([(home, node(12))]),

@@ -34,13 +34,19 @@ impl Home {
     ) -> anyhow::Result<Self> {
         let task = spec.task.clone().unwrap_or_default();
         let here = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
-        let nodes = client.control.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
+        let nodes =
+            client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
         let mut tasks = Vec::new();
         for service in [spec.name.as_str()].into_iter().chain(task.companions()) {
             tasks.push((service.to_owned(), tasks_of(client, service).await?));
         }
         let home = match is_inside || is_bound(&task) {
-            true => place(&task, &tasks, &nodes),
+            true => {
+                // It gets the service's secrets, and a node may say that it has any volume.
+                let constraints = task.placement.clone().unwrap_or_default().constraints;
+                let fit = client.control.list_nodes(ListNodesRequest { constraints }).await?;
+                place(&task, &tasks, &fit.into_inner().nodes)
+            }
             false => None,
         };
         let slot = |(service, tasks): &(String, Vec<Task>)| {
@@ -97,9 +103,10 @@ fn is_bound(task: &TaskSpec) -> bool {
     !task.companions().is_empty() || own_files(task).next().is_some()
 }
 
-/// The node of the first task of the first service that has one; without any, one that has a volume that is wanted.
+/// Among `nodes`, that of the first task of the first service that has one; without any, one that has a volume that is wanted.
 fn place(task: &TaskSpec, tasks: &[(String, Vec<Task>)], nodes: &[Node]) -> Option<String> {
-    let of_task = tasks.iter().find_map(|(_, tasks)| Some(first(tasks, None)?.node_id.clone()));
+    let mut of_tasks = tasks.iter().filter_map(|(_, tasks)| Some(&first(tasks, None)?.node_id));
+    let of_task = of_tasks.find(|id| nodes.iter().any(|node| node.id == **id)).cloned();
     let has_volume = |node: &&Node| {
         let mut volumes = node.description.iter().flat_map(|node| &node.volumes);
         volumes.any(|volume| own_files(task).any(|wanted| wanted == volume))
@@ -152,7 +159,8 @@ mod tests {
         assert!(is_bound(&spec) && !is_bound(&TaskSpec::default()));
         let volumes = vec!["data".to_owned()];
         let description = Some(NodeDescription { volumes, ..NodeDescription::default() });
-        let nodes = [Node::default(), Node { id: "w9".to_owned(), description, ..Node::default() }];
+        let node = |id: &str| Node { id: id.to_owned(), ..Node::default() };
+        let nodes = [node("w1"), node("w2"), node("w3"), Node { description, ..node("w9") }];
         let place = |web: &[(u64, &str, TaskState)], vpn: &[(u64, &str, TaskState)]| {
             place(&spec, &[tasks("web", web), tasks("vpn", vpn)], &nodes).unwrap_or_default()
         };
@@ -162,5 +170,6 @@ mod tests {
         assert_eq!(place(&[(1, "", Pending)], &vpn), "w3");
         assert_eq!(place(&[(1, "w1", Complete)], &vpn), "w1", "it has left its volumes there");
         assert_eq!(place(&[], &[]), "w9");
+        assert_eq!(place(&[(1, "w4", Complete)], &[]), "w9", "it may not be there any more");
     }
 }
