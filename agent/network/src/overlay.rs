@@ -36,6 +36,8 @@ use peer::{
 
 /// Shoal's number among the VXLAN networks of a host.
 const VNI: u32 = 2377;
+/// What each wrapped packet begins with (RFC 7348, section 5); the kernel takes none with other flags.
+pub(crate) const HEADER: [u32; 2] = [0x0800_0000, VNI << 8];
 /// The nodes' port, for UDP. The one that RFC 7348 names may be somebody else's on this host.
 pub(crate) const PORT: u16 = 2377;
 /// An address that nobody asks for. Where the host checks senders (`rp_filter`), as Ubuntu does, a device

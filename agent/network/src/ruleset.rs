@@ -280,6 +280,7 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())
         .replace("OWN_ADDRESS", &own_address)
+        .replace("OVERLAY_HEADER", &format!("{:#x}{:08x}", overlay::HEADER[0], overlay::HEADER[1]))
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
         .replace("SENT_BY_A_PROGRAM", SENT_BY_A_PROGRAM)
         .replace("WRAPPED", &format!("{:#x}", overlay::WRAPPED))

@@ -208,8 +208,13 @@ impl Writer<'_> {
         let wrapped = format!("-p udp -m udp --dport {}", overlay::PORT);
         // Answers of containers elsewhere leave under this node's address, and may get that port only here.
         let elsewhere = self.view.others.as_ref().map(|_| self.names.overlay());
+        // The port can still change after the rules, where the checksum is put in its place.
+        let ([flags, vni], udp) = (overlay::HEADER, "0x0>>0x16&0x3c@");
+        let begins_so = format!("-p udp -m u32 --u32 \"{udp}0x8={flags:#x}&&{udp}0xc={vni:#x}\"");
         for from in [veths].into_iter().chain(elsewhere) {
-            self.add(Table::Filter, "FORWARD", format!("-i {from} {wrapped} -j {inside}"));
+            for known in [&wrapped, &begins_so] {
+                self.add(Table::Filter, "FORWARD", format!("-i {from} {known} -j {inside}"));
+            }
         }
         self.each(Table::Filter, "INSIDE", |one| format!("-d {} -j RETURN", one.subnet));
         self.add(Table::Filter, "INSIDE", "-j DROP".to_owned());

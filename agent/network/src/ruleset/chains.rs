@@ -144,9 +144,11 @@ pub(super) const BETWEEN_NODES: &str = "    udp dport OVERLAY_PORT FAMILY saddr 
 pub(super) const NOT_HEARD: &str = "    udp dport OVERLAY_PORT drop\n";
 
 /// What is wrapped for another node is believed there, at each of its addresses and whether this one has anything
-/// to send it or not: only the kernel of a node wraps, never who sends by it.
+/// to send it or not: only the kernel of a node wraps, never who sends by it. The port alone does not tell: with
+/// `NET_RAW` a container says where its packet's checksum is to be put, which happens after all rules (`PACKET_VNET_HDR`).
 pub(super) const WRAPPED_BY_CONTAINERS: &str =
-    "    udp dport OVERLAY_PORT iifname \"VETHS\" FAMILY daddr != @subnets drop\n";
+    "    udp dport OVERLAY_PORT iifname \"VETHS\" FAMILY daddr != @subnets drop
+    meta l4proto udp @th,64,64 OVERLAY_HEADER FAMILY saddr @subnets FAMILY daddr != @subnets drop\n";
 pub(super) const WRAPPED_BY_PROGRAMS: &str = r#"
   chain not_wrapped {
     type filter hook output priority raw; policy accept;

@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 14] = [
+const TESTS: [(&str, fn()); 15] = [
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
@@ -59,6 +59,10 @@ const TESTS: [(&str, fn()); 14] = [
     (
         "shadowed::no_container_leaves_by_a_port_that_another_serves_at",
         shadowed::no_container_leaves_by_a_port_that_another_serves_at,
+    ),
+    (
+        "shadowed::nothing_wrapped_leaves_for_any_port",
+        shadowed::nothing_wrapped_leaves_for_any_port,
     ),
     ("shadowed::no_container_sends_from_no_address", shadowed::no_container_sends_from_no_address),
 ];

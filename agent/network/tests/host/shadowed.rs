@@ -87,6 +87,33 @@ pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
     }
 }
 
+/// Its port may become the nodes' when its checksum is made.
+pub(crate) fn nothing_wrapped_leaves_for_any_port() {
+    let outside = neighbour("up0", "192.0.2");
+    let node = socket(&outside, 9);
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            engine.apply(&publishing(&[])).await.unwrap();
+            let thief = idle();
+            attach(&engine, "thief", &thief, THIEF).await;
+            let (wrapped, other) = ([8, 0, 0, 0, 0, 9, 0x49, 0], [8, 0, 0, 0, 0, 9, 0x48, 0]);
+            let sender = socket(&thief, 0);
+            for packet in [other, wrapped, other] {
+                sender.send_to(&packet, "192.0.2.2:9").unwrap();
+            }
+            for _ in 0..2 {
+                let mut next = [0; 8];
+                node.recv(&mut next).unwrap();
+                assert_eq!(next, other, "{kind}");
+            }
+            engine.detach("thief").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
 /// The kernel lets it pass unchecked, for DHCP. It is of no network, and an answer to it goes to the host's loopback.
 pub(crate) fn no_container_sends_from_no_address() {
     for kind in FIREWALLS {
