@@ -18,6 +18,7 @@
 //!   there are.
 
 mod balance;
+mod bytecode;
 mod chains;
 mod change;
 mod listing;

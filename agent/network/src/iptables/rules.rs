@@ -11,8 +11,8 @@ use crate::name::{Names, hardware_address};
 use crate::overlay;
 use crate::view::{Device, Family, Front, Others, Range, View};
 
-use super::balance;
 use super::chains::{Chains, Table};
+use super::{balance, bytecode};
 
 /// Chains and their rules, by table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +46,7 @@ impl Rules {
             writer.strangers();
             return writer.rules;
         }
+        writer.strange_errors();
         writer.input();
         writer.idle_ports();
         writer.forward();
@@ -98,6 +99,23 @@ impl Writer<'_> {
     fn no_ipv6(&mut self) {
         let rule = format!("-i {} -j DROP", self.veths());
         self.add(Table::Raw, "PREROUTING", rule);
+    }
+
+    /// An ICMP error speaks of a connection, and is taken for a part of it: a container's only of one that it has
+    /// itself. Others would carry data out of internal networks, and end or slow down what is not theirs.
+    fn strange_errors(&mut self) {
+        let (veths, errors) = (self.veths(), self.chains.named("ERRORS"));
+        let icmp = match self.view.family {
+            Family::V4 => "icmp",
+            Family::V6 => "ipv6-icmp",
+        };
+        for chain in ["INPUT", "FORWARD"] {
+            let rule = format!("-i {veths} -p {icmp} -m conntrack --ctstate RELATED -j {errors}");
+            self.add(Table::Filter, chain, rule);
+        }
+        let own = bytecode::is_own_error(self.view.family);
+        self.add(Table::Filter, "ERRORS", format!("-m bpf --bytecode \"{own}\" -j RETURN"));
+        self.add(Table::Filter, "ERRORS", "-j DROP".to_owned());
     }
 
     /// Gateways answer their own network alone, and an internal network has nothing of the node's but

@@ -13,7 +13,7 @@ use crate::lab::{self, FIREWALLS, attach, idle, neighbour, network, reaches, run
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 
-fn desired() -> Desired {
+pub(crate) fn desired() -> Desired {
     let place = Attachment { network: "net".to_owned(), address: ADDRESS, aliases: Vec::new() };
     let container = Container {
         id: "one".to_owned(),

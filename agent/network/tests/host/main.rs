@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 15] = [
+const TESTS: [(&str, fn()); 16] = [
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
@@ -63,6 +63,10 @@ const TESTS: [(&str, fn()); 15] = [
     (
         "shadowed::nothing_wrapped_leaves_for_any_port",
         shadowed::nothing_wrapped_leaves_for_any_port,
+    ),
+    (
+        "shadowed::a_container_tells_of_errors_of_its_own_alone",
+        shadowed::a_container_tells_of_errors_of_its_own_alone,
     ),
     ("shadowed::no_container_sends_from_no_address", shadowed::no_container_sends_from_no_address),
 ];

@@ -1,10 +1,12 @@
 //! What a container gets by sending from ports and addresses that are not its own.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType};
 use shoal_network::{Desired, Endpoint, PortMode, Protocol, PublishedPort, Service};
 
 use crate::lab::{self, FIREWALLS, attach, idle, neighbour, network, run_in, until};
@@ -109,6 +111,54 @@ pub(crate) fn nothing_wrapped_leaves_for_any_port() {
                 assert_eq!(next, other, "{kind}");
             }
             engine.detach("thief").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// "Port unreachable" (RFC 792), of a datagram between these.
+fn error_about(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
+    let mut error = vec![3, 3, 0, 0, 0, 0, 0, 0, 0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0];
+    error.extend([from, to].iter().flat_map(|end| end.ip().octets()));
+    error.extend([from.port(), to.port(), 8, 0].iter().flat_map(|field| field.to_be_bytes()));
+    let sum: u32 = error.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum();
+    error[2..4].copy_from_slice(&(!((sum % 0xffff) as u16)).to_be_bytes());
+    error
+}
+
+pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
+    let outside = neighbour("up0", "192.0.2");
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            let containers = crate::guarded::desired().containers;
+            engine.apply(&Desired { containers, ..publishing(&[5060]) }).await.unwrap();
+            let server = idle();
+            attach(&engine, "server", &server, SERVER).await;
+            let [others, own] = [7777, 5060].map(|port| {
+                let client = socket(&outside, 0);
+                client.connect((NODE, port)).unwrap();
+                client
+            });
+            let host = UdpSocket::bind((NODE, 7777)).unwrap();
+            others.send(&[]).unwrap();
+            let SocketAddr::V4(client) = host.recv_from(&mut []).unwrap().1 else { panic!("IPv6") };
+            lab::on(&server, move || {
+                let (flags, icmp) = (SockFlag::empty(), SockProtocol::Icmp);
+                let raw = nix::sys::socket::socket(AddressFamily::Inet, SockType::Raw, flags, icmp);
+                let error = error_about(client, SocketAddrV4::new(NODE, 7777));
+                UdpSocket::from(raw.unwrap()).send_to(&error, client).unwrap();
+            });
+            // Nobody listens there, and its kernel says so.
+            own.send(&[]).unwrap();
+            assert_eq!(
+                own.recv(&mut []).unwrap_err().kind(),
+                ErrorKind::ConnectionRefused,
+                "{kind}"
+            );
+            assert!(others.take_error().unwrap().is_none(), "{kind}");
+            engine.detach("server").await.unwrap();
             engine.remove_all().await.unwrap();
         });
     }
