@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
-use std::time::Duration;
 
 use shoal_network::{Attachment, Container, Desired, Engine, FirewallKind, Overlay, Peer};
 
@@ -85,10 +84,7 @@ pub(crate) fn no_neighbour_sends_as_a_container() {
             let forger = lab::on(&outside, || UdpSocket::bind("10.64.0.7:0").unwrap());
             forger.send_to(b"forged", (ADDRESS, 7000)).unwrap();
             UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"node's", (ADDRESS, 7000)).unwrap();
-            let mut first = [0; 6];
-            server.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-            server.recv(&mut first).unwrap();
-            assert_eq!(&first, b"node's", "{kind}");
+            assert_eq!(lab::receive(&server).unwrap().0, b"node's", "{kind}");
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });

@@ -1,7 +1,8 @@
 //! A host that is a network namespace, with others at the ends of its links.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::channel;
@@ -79,6 +80,18 @@ pub(crate) fn on<T: Send + 'static>(host: &Path, work: impl FnOnce() -> T + Send
         work()
     };
     thread::spawn(work).join().unwrap()
+}
+
+/// The next datagram, and its sender. The end of any child interrupts a socket that has a timeout (signal(7)).
+pub(crate) fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
+    socket.set_read_timeout(Some(Duration::from_secs(20)))?;
+    let mut buffer = [0; 64];
+    loop {
+        match socket.recv_from(&mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            received => return received.map(|(length, from)| (buffer[..length].to_vec(), from)),
+        }
+    }
 }
 
 /// One where nothing runs.

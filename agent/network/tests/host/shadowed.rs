@@ -4,7 +4,6 @@ use std::fs;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::path::Path;
-use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType};
 use shoal_network::{Desired, Endpoint, PortMode, Protocol, PublishedPort, Service};
@@ -42,9 +41,7 @@ fn publishing(ports: &[u16]) -> Desired {
 }
 
 fn socket(host: &Path, port: u16) -> UdpSocket {
-    let socket = lab::on(host, move || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap());
-    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    socket
+    lab::on(host, move || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap())
 }
 
 /// Whom a client outside hears from, when that port of a container sends to it.
@@ -52,7 +49,7 @@ fn seen(client: &UdpSocket, container: &Path, port: u16) -> SocketAddr {
     socket(container, port)
         .send_to(&[], ("192.0.2.2", client.local_addr().unwrap().port()))
         .unwrap();
-    client.recv_from(&mut []).unwrap().1
+    lab::receive(client).unwrap().1
 }
 
 pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
@@ -106,9 +103,7 @@ pub(crate) fn nothing_wrapped_leaves_for_any_port() {
                 sender.send_to(&packet, "192.0.2.2:9").unwrap();
             }
             for _ in 0..2 {
-                let mut next = [0; 8];
-                node.recv(&mut next).unwrap();
-                assert_eq!(next, other, "{kind}");
+                assert_eq!(lab::receive(&node).unwrap().0, other, "{kind}");
             }
             engine.detach("thief").await.unwrap();
             engine.remove_all().await.unwrap();
@@ -143,7 +138,7 @@ pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
             });
             let host = UdpSocket::bind((NODE, 7777)).unwrap();
             others.send(&[]).unwrap();
-            let SocketAddr::V4(client) = host.recv_from(&mut []).unwrap().1 else { panic!("IPv6") };
+            let SocketAddr::V4(client) = lab::receive(&host).unwrap().1 else { panic!("IPv6") };
             lab::on(&server, move || {
                 let (flags, icmp) = (SockFlag::empty(), SockProtocol::Icmp);
                 let raw = nix::sys::socket::socket(AddressFamily::Inet, SockType::Raw, flags, icmp);
@@ -153,7 +148,7 @@ pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
             // Nobody listens there, and its kernel says so.
             own.send(&[]).unwrap();
             assert_eq!(
-                own.recv(&mut []).unwrap_err().kind(),
+                lab::receive(&own).unwrap_err().kind(),
                 ErrorKind::ConnectionRefused,
                 "{kind}"
             );
@@ -174,11 +169,10 @@ pub(crate) fn no_container_sends_from_no_address() {
             let thief = idle();
             attach(&engine, "thief", &thief, THIEF).await;
             let host = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 67)).unwrap();
-            host.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
             let asks = "busybox udhcpc -i eth0 -n -t 1 -T 1 -s /bin/true || true";
             run_in(&thief, "sh", &["-c", asks]);
             socket(&thief, 0).send_to(&[], (network().gateway, 67)).unwrap();
-            let first = host.recv_from(&mut []).unwrap().1.ip();
+            let first = lab::receive(&host).unwrap().1.ip();
             assert_eq!(first, THIEF, "{kind}");
             engine.detach("thief").await.unwrap();
             engine.remove_all().await.unwrap();
