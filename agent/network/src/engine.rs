@@ -199,6 +199,9 @@ impl Engine {
     ) -> Result<ApplyReport, NetworkError> {
         let before = applied.desired.as_ref().map(|before| &before.networks);
         if before != Some(&desired.networks) {
+            let had = before.into_iter().flatten().map(|network| network.id.as_str());
+            let gone = had.filter(|id| desired.networks.iter().all(|network| network.id != *id));
+            self.detach_from(&gone.collect::<Vec<_>>()).await?;
             self.ensure_gateways(&desired.networks).await?;
             applied.host.closed = self.closed().await?;
         }

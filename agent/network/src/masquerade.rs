@@ -2,7 +2,8 @@
 //!
 //! What comes back to such a port is the connection's, before any rule or socket is asked. A container that could leave by a
 //! port that somebody serves at would get what clients send there ("port shadow", CVE-2021-3773). So connections leave by
-//! a range where nobody does, with their own port where that is in it.
+//! a range where nobody does, with their own port where that is in it. Nor does a server take one for the node's root
+//! then, as those of NFS do with ports below 1024.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,11 +16,6 @@ use crate::view::{Balanced, Front};
 const EPHEMERAL: RangeInclusive<u16> = 32_768..=65_535;
 /// Fewer are too few for a node's connections to one server.
 const FEWEST: usize = 1024;
-
-/// Those of NFS and its mountd. They serve only clients with one of [`NFS_CLIENTS`], and are no client's port themselves.
-pub(crate) const NFS_SERVERS: [u16; 2] = [2049, 20_048];
-/// `sunrpc.min_resvport` and `max_resvport`.
-pub(crate) const NFS_CLIENTS: RangeInclusive<u16> = 665..=1023;
 
 /// A node's, for one family of addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]

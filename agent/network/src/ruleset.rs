@@ -7,9 +7,8 @@ mod chains;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
-use std::ops::RangeInclusive;
 
-use crate::masquerade::{NFS_CLIENTS, NFS_SERVERS, SourcePorts};
+use crate::masquerade::SourcePorts;
 use crate::name::{Names, hardware_address};
 use crate::overlay;
 use crate::view::{Device, Family, Others, Range, View};
@@ -274,8 +273,6 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("    BETWEEN_NODES\n", between_nodes)
         .replace("    WITHOUT_NAMES\n", &without_names(view))
         .replace("NO_ADDRESS", no_address)
-        .replace("NFS_SERVERS", &NFS_SERVERS.map(|port| port.to_string()).join(", "))
-        .replace("NFS_CLIENTS", &ports(&NFS_CLIENTS))
         .replace("ANCHOR", &anchor)
         .replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())
@@ -291,17 +288,17 @@ fn table(names: &Names, view: &View) -> Table {
     let frame = family.words(&text);
     let Balance { mut chains, vips, published, published_at } = balance;
     let SourcePorts { range, own, .. } = &view.source_ports;
-    let leave = format!("meta l4proto {{ tcp, udp, sctp }} masquerade to :{}", ports(range));
+    let leave = format!(
+        "meta l4proto {{ tcp, udp, sctp }} masquerade to :{}-{}",
+        range.start(),
+        range.end()
+    );
     chains.push(("source_ports".to_owned(), leave));
     let own_ports = own.iter().map(|(address, port)| format!("{address} . {port}")).collect();
     let crowding = view.crowding.iter().map(ToString::to_string).collect();
     let (refused, refused_at) = self::refused(view);
     let parts = [own_ports, vips, published, published_at, homes, crowding, refused, refused_at];
     Table { family, table, frame, chains, parts, own: view.own.clone() }
-}
-
-fn ports(range: &RangeInclusive<u16>) -> String {
-    format!("{}-{}", range.start(), range.end())
 }
 
 /// Ports that lead nowhere: those at all addresses, and those at one.

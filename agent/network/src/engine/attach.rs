@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -198,6 +198,31 @@ impl Engine {
             }
         });
         detaching.insert(container.to_owned(), work);
+        Ok(())
+    }
+
+    /// Takes all containers off networks that go. No rule would be about such an interface any more, and it would be on
+    /// the next network that has its addresses.
+    pub(super) async fn detach_from(&self, networks: &[&str]) -> Result<(), NetworkError> {
+        if networks.is_empty() {
+            return Ok(());
+        }
+        for container in self.containers()? {
+            let path = self.record(&container);
+            // It may be detached meanwhile.
+            let all = record::parse(&fs::read_to_string(&path).unwrap_or_default());
+            let (gone, kept): (Vec<_>, Vec<_>) =
+                all.into_iter().partition(|one| networks.contains(&one.network.as_str()));
+            if gone.is_empty() {
+                continue;
+            }
+            for device in gone {
+                link::delete(&self.shared.netlink, &device.outer).await?;
+            }
+            if let Ok(mut file) = fs::File::options().write(true).truncate(true).open(&path) {
+                file.write_all(record::text(&kept).as_bytes()).map_err(NetworkError::io(&path))?;
+            }
+        }
         Ok(())
     }
 

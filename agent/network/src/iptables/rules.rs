@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::desired::Protocol;
-use crate::masquerade::{NFS_CLIENTS, NFS_SERVERS, SourcePorts};
+use crate::masquerade::SourcePorts;
 use crate::name::{Names, hardware_address};
 use crate::overlay;
 use crate::view::{Device, Family, Front, Others, Range, View};
@@ -491,13 +491,10 @@ impl Writer<'_> {
             chains.insert(address, self.add_of(Table::Nat, &format!("sender {address}"), rule));
         }
         let own = chains.iter().map(|(address, chain)| format!("-s {address} -p udp -j {chain}"));
-        let clients = format!("{}:{}", NFS_CLIENTS.start(), NFS_CLIENTS.end());
-        let nfs = NFS_SERVERS
-            .map(|port| format!("-p tcp -m tcp --sport {clients} --dport {port} -j MASQUERADE"));
         let others = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(|protocol| {
             format!("-p {protocol} -j MASQUERADE --to-ports {}-{}", range.start(), range.end())
         });
-        for rule in own.chain(nfs).chain(others).chain(["-j MASQUERADE".to_owned()]) {
+        for rule in own.chain(others).chain(["-j MASQUERADE".to_owned()]) {
             self.add(Table::Nat, "LEAVING", rule);
         }
     }

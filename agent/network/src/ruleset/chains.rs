@@ -52,7 +52,6 @@ pub(super) const CHAINS: &str = r#"
   }
   chain leaving {
     FAMILY saddr . udp sport @own_ports masquerade to :udp sport
-    tcp dport { NFS_SERVERS } tcp sport NFS_CLIENTS masquerade
     jump source_ports
     masquerade
   }

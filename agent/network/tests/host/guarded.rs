@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
 
-use shoal_network::{Attachment, Container, Desired, Engine, FirewallKind, Overlay, Peer};
+use shoal_network::{Attachment, Container, Desired, Engine, FirewallKind, Network, Overlay, Peer};
 
 use crate::lab::{self, FIREWALLS, attach, idle, neighbour, network, reaches, run, until};
 
@@ -89,6 +89,19 @@ pub(crate) fn no_neighbour_sends_as_a_container() {
             engine.remove_all().await.unwrap();
         });
     }
+}
+
+pub(crate) fn nobody_stays_on_a_network_that_has_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    lab::block_on(async {
+        let (engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
+        assert!(reaches(&container, "10.64.0.1"));
+        let next = Network { id: "next".to_owned(), ..network() };
+        engine.apply(&Desired { networks: vec![next], ..Desired::default() }).await.unwrap();
+        assert!(!reaches(&container, "10.64.0.1"), "it has the same addresses");
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
 }
 
 pub(crate) fn who_has_the_overlays_port_reads_nothing() {

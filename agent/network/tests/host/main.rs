@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 16] = [
+const TESTS: [(&str, fn()); 17] = [
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
@@ -41,6 +41,10 @@ const TESTS: [(&str, fn()); 16] = [
     (
         "guarded::who_has_the_overlays_port_reads_nothing",
         guarded::who_has_the_overlays_port_reads_nothing,
+    ),
+    (
+        "guarded::nobody_stays_on_a_network_that_has_gone",
+        guarded::nobody_stays_on_a_network_that_has_gone,
     ),
     ("guarded::a_host_is_as_it_was", guarded::a_host_is_as_it_was),
     (
