@@ -205,9 +205,12 @@ impl Engine {
             self.ensure_gateways(&desired.networks).await?;
             applied.host.closed = self.closed().await?;
         }
-        // A node says where it is. What can't be true harms nobody but what is on it. Gateways are this host's as well.
+        // A node says where it is. What can't be true harms nobody but what is on it. Gateways are this host's as well,
+        // also while somebody has taken one away.
         let peers = desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied());
-        let nowhere = link::nowhere(peers)?;
+        let mut nowhere = link::nowhere(peers.clone())?;
+        nowhere
+            .extend(peers.filter(|peer| desired.networks.iter().any(|one| one.gateway == *peer)));
         let possible = desired.forgetting(&nowhere);
         if applied.nowhere != nowhere {
             tracing::warn!(
