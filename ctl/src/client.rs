@@ -24,6 +24,8 @@ pub(crate) struct Client {
     /// Its socket.
     path: PathBuf,
     freshness: Freshness,
+    /// It asks another node, which may be somebody else's.
+    pub(crate) is_elsewhere: bool,
     pub(crate) control: ControlClient<InterceptedService<Channel, Freshness>>,
     pub(crate) lock: LockClient<Channel>,
     pub(crate) images: ImagesClient<Channel>,
@@ -35,7 +37,9 @@ pub(crate) struct Client {
 impl Client {
     /// The same agent, a manager, for what another node has: images, containers, volumes, builds.
     pub(crate) async fn at(&self, node: &str) -> anyhow::Result<Self> {
-        open(self.path.clone(), None, format!("http://{node}.node"), self.freshness).await
+        let client =
+            open(self.path.clone(), None, format!("http://{node}.node"), self.freshness).await?;
+        Ok(Self { is_elsewhere: true, ..client })
     }
 }
 
@@ -102,6 +106,7 @@ async fn open(
     let endpoint = Endpoint::from_shared(address)?.http2_max_header_list_size(MAX_HEADERS);
     let channel = endpoint.connect_with_connector(connector).await?;
     Ok(Client {
+        is_elsewhere: false,
         path,
         freshness,
         control: ControlClient::with_interceptor(channel.clone(), freshness)

@@ -331,6 +331,19 @@ fn only_nodes_wrap_packets_for_each_other() {
     let _ = here.host.run(&program, &["datagram", &address]);
     until("the node's own is there", came, |count| *count >= 2);
     assert_eq!(came(), 2, "only these");
+
+    // Who has a node reaches nothing else by another: here, a host beside it.
+    let beside = cluster.switch.host(9);
+    let device = there.host.run("sh", &["-c", "ip -br link | grep -o '^shoalvx-[^ ]*'"]);
+    let (to, by) = (beside.address(), here.host.address());
+    let _ = there.host.run("ip", &["route", "add", to, "via", by, "dev", device.trim(), "onlink"]);
+    let unchanged =
+        "table ip mine { chain p { type nat hook postrouting priority 50; snat to ip saddr; }; }";
+    let _ = there.host.run("nft", &[unchanged]);
+    let echoes = || beside.run("awk", &["$1 == \"Icmp:\" { print $2 }", "/proc/net/snmp"]);
+    let before = echoes();
+    let _ = there.ctl(&["exec", "victim", "ping", "-c", "2", "-W", "1", to]);
+    assert_eq!(echoes(), before);
 }
 
 /// How many of eight requests, one after the other, come to nothing, and the slowest curl's code among them.

@@ -397,6 +397,8 @@ volumes: {kept: {}}
     let like = agent.ctl(&["run", "--rm", "--like", "app_web", "cat", "/site/page"]);
     assert_eq!(like.stdout, "three\n", "{like:#?}");
     assert!(like.stderr.contains("made on node w2"), "{}", like.stderr);
+    let here = agent.ctl(&["run", "--rm", "--volumes-from", "app_site.1", "busybox", "true"]);
+    assert!(here.stderr.contains("app_site.1 is on node w2"), "{here:#?}");
     agent.must(&["stack", "rm", "-v", "app"]);
     for agent in cluster.agents() {
         let left = agent.must(&["volume", "ls", "-q"]);

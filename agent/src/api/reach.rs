@@ -35,6 +35,9 @@ use crate::single::{SingleError, Singles};
 
 /// Whether a message is compressed, and its length (gRPC over HTTP/2, "Length-Prefixed-Message").
 const PREFIX: usize = 5;
+/// A request with this header is about a container of this node's, whose mounts another is to have: what another node says
+/// of its own would mean this one's folders.
+const ONLY_HERE: &str = "shoal-only-here";
 /// The first message of a request: what is sent on comes after it.
 const MAX_FIRST: usize = 4 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -154,6 +157,14 @@ impl Reach {
             // Who waits may ask for one that is gone.
             Role::Worker | Role::Locked | Role::Unknown => None,
         };
+        if let Some(Found { task, node, address: Some(_) }) = &found
+            && head.headers.contains_key(ONLY_HERE)
+        {
+            return Err(Status::failed_precondition(format!(
+                "{}.{} is on node {node}, and so is what it has mounted; \"ctl run --like {0}\" runs there",
+                task.service_name, task.slot
+            )));
+        }
         let message = match &found {
             Some(_) => form.about(&message, names).map_err(wrong)?,
             None => message.to_vec(),

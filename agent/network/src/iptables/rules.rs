@@ -234,8 +234,6 @@ impl Writer<'_> {
                 self.add(Table::Filter, "FORWARD", format!("-i {from} {known} -j {inside}"));
             }
         }
-        self.each(Table::Filter, "INSIDE", |one| format!("-d {} -j RETURN", one.subnet));
-        self.add(Table::Filter, "INSIDE", "-j DROP".to_owned());
         self.forges_nothing();
     }
 
@@ -286,6 +284,14 @@ impl Writer<'_> {
             Family::V4 => "icmp-host-unreachable",
             Family::V6 => "icmp6-addr-unreachable",
         };
+        if self.view.others.is_some() {
+            // This node is no other's router to anything but containers.
+            let begun = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
+            let inside = self.chains.named("INSIDE");
+            self.add(Table::Filter, "FORWARD", format!("-i {device} {begun} -j {inside}"));
+        }
+        self.each(Table::Filter, "INSIDE", |one| format!("-d {} -j RETURN", one.subnet));
+        self.add(Table::Filter, "INSIDE", "-j DROP".to_owned());
         self.each(Table::Filter, "FORWARD", |one| format!("-s {} -j {networks}", one.subnet));
         self.each(Table::Filter, "FORWARD", |one| format!("-d {} -j {networks}", one.subnet));
         let established = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";

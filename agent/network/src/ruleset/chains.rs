@@ -169,9 +169,10 @@ pub(super) const WRAPPED_BY_OTHERS: &str =
     "    udp dport OVERLAY_PORT FAMILY daddr @peers FAMILY saddr != @peers drop
     udp dport OVERLAY_PORT iifname \"OVERLAY_DEVICE\" FAMILY daddr != @subnets drop\n";
 
-/// What another node has let pass.
+/// What another node has let pass to containers. This one is not its router to anywhere else.
 pub(super) const FROM_NODES: &str =
-    "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY daddr @subnets accept\n";
+    "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY daddr @subnets accept
+    iifname \"OVERLAY_DEVICE\" FAMILY daddr != @subnets drop\n";
 
 /// IPv6 asks with multicast packets from the containers' own addresses who has one (RFC 4861). There is
 /// nothing else on the link to a container: by that address it would pass as nobody's.

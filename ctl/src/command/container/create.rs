@@ -46,9 +46,13 @@ pub(super) async fn create(
     }
     change(&mut config);
     let spec = config.spec.get_or_insert_default();
-    add_proxies(&mut spec.env, login::proxies());
+    // What is the user's own goes to no node that he has not named.
+    let is_here = !client.is_elsewhere;
+    if is_here {
+        add_proxies(&mut spec.env, login::proxies());
+    }
     others.apply(&mut client.containers, spec).await?;
-    let image = config.spec.as_ref().map(|spec| &spec.image).filter(|_| pull != "never");
+    let image = config.spec.as_ref().map(|spec| &spec.image).filter(|_| is_here && pull != "never");
     let login = image.and_then(|image| login::for_image(image));
     let request = CreateContainerRequest { config: Some(config.clone()), pull, login, platform };
     let created = client.containers.create_container(request).await?.into_inner();

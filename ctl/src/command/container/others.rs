@@ -2,9 +2,12 @@
 
 use clap::Args;
 use shoal_proto::v1::containers_client::ContainersClient;
-use shoal_proto::v1::{ContainerMountInfo, ContainerSpec, Mount, MountType};
-use tonic::Status;
+use shoal_proto::v1::{
+    ContainerMountInfo, ContainerSpec, InspectContainerRequest, Mount, MountType,
+};
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
+use tonic::{Request, Status};
 
 use super::look;
 
@@ -48,14 +51,17 @@ impl Others {
 /// Adds what a container has mounted. One's own at the same places go before.
 ///
 /// # Errors
-/// There is no such container.
+/// There is no such container on this node.
 pub(super) async fn take(
     client: &mut ContainersClient<Channel>,
     spec: &mut ContainerSpec,
     name: &str,
     read_only: bool,
 ) -> Result<(), Status> {
-    for theirs in look(client, name).await?.mounts {
+    let mut request =
+        Request::new(InspectContainerRequest { container: name.to_owned(), sizes: false });
+    request.metadata_mut().insert("shoal-only-here", MetadataValue::from_static("yes"));
+    for theirs in client.inspect_container(request).await?.into_inner().mounts {
         let is_taken = spec.mounts.iter().any(|own| own.target == theirs.target);
         spec.mounts.extend(mount(theirs, read_only).filter(|_| !is_taken));
     }
