@@ -189,6 +189,12 @@ fn check_name(store: &Store, name: &str) -> Result<(), Status> {
             "a node's name has 1 to 128 bytes that can be printed",
         ));
     }
+    // Shorter ones begin ids by chance.
+    if name.len() >= 3 && store.nodes().any(|node| node.id.to_string().starts_with(name)) {
+        return Err(Status::already_exists(format!(
+            "who types {name:?} means another node, whose id begins so; start the agent with another --name"
+        )));
+    }
     match store.nodes().find(|node| node.spec.name == name) {
         Some(other) => Err(Status::already_exists(format!(
             "a node of the name {name:?} is in the cluster ({}); start the agent with another \

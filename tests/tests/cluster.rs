@@ -209,6 +209,8 @@ fn who_may_not_join_is_told_why() {
     let foreign = format!("SHOAL-1-{}-{tail}", "0".repeat(head.len() - "SHOAL-1-".len()));
     words(5, "foreign", &foreign, "is not the cluster that the token is of");
     words(6, "w1", rotated.trim(), "a node of the name \"w1\" is in the cluster");
+    let ids = cluster.managers[0].must(&["node", "ls", "-q"]);
+    words(8, &ids[..12], rotated.trim(), "means another node, whose id begins so");
     let nobody =
         Agent::on(cluster.switch.host(7), &["--join", "192.0.2.99", "--token", rotated.trim()]);
     assert!(refused(&nobody).stderr.contains("nothing answers there"));

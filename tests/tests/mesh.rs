@@ -344,6 +344,16 @@ fn only_nodes_wrap_packets_for_each_other() {
     let before = echoes();
     let _ = there.ctl(&["exec", "victim", "ping", "-c", "2", "-W", "1", to]);
     assert_eq!(echoes(), before);
+    // Nor does he come to its host that way, past the firewall of its link.
+    let closed = || here.host.run("awk", &["$1 == \"Udp:\" { print $3 }", "/proc/net/snmp"]);
+    let before = closed();
+    let from_there = format!("ip route add {by} via {by} dev {} onlink table 7", device.trim());
+    let _ = there
+        .host
+        .run("sh", &["-c", &format!("{from_there} && ip rule add ipproto udp dport 7 table 7")]);
+    let _ = there.host.run(&program, &["datagram", by]);
+    there.must(&["exec", "victim", "ping", "-c", "1", "friend"]);
+    assert_eq!(closed(), before);
 }
 
 /// How many of eight requests, one after the other, come to nothing, and the slowest curl's code among them.

@@ -14,10 +14,10 @@ use crate::overlay;
 use crate::view::{Device, Family, Others, Range, View};
 use balance::Balance;
 use chains::{
-    ARRIVING, BETWEEN_NODES, CHAINS, FROM_NODES, IDLE_PORTS, NEIGHBOURS, NO_IPV6, NOT_HEARD,
-    NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM, STRANGE_ERRORS, STRANGERS, TOLD_APART,
-    UNSPECIFIED, WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS, WRAPPED_BY_PROGRAMS, WRAPPED_IN,
-    WRAPPED_OUT,
+    ARRIVING, BETWEEN_NODES, CHAINS, FROM_NODES, IDLE_PORTS, NEIGHBOURS, NO_IPV6, NOT_FOR_THE_HOST,
+    NOT_HEARD, NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM, STRANGE_ERRORS, STRANGERS,
+    TOLD_APART, UNSPECIFIED, WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS, WRAPPED_BY_PROGRAMS,
+    WRAPPED_IN, WRAPPED_OUT,
 };
 
 /// The rules of a table for each family of addresses.
@@ -266,6 +266,7 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("    WRAPPED_BY_OTHERS\n", wrapped_by_others)
         .replace("    STRANGE_ERRORS\n", STRANGE_ERRORS)
         .replace("    FROM_NODES\n", from_nodes)
+        .replace("    NOT_FOR_THE_HOST\n", view.others.as_ref().map_or("", |_| NOT_FOR_THE_HOST))
         .replace("    TOLD_APART\n", told_apart)
         .replace("    WRAPPED_IN\n", wrapped_in)
         .replace("    WRAPPED_OUT\n", wrapped_out)

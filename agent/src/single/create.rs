@@ -24,7 +24,7 @@ impl Singles {
         let mut config = request.config.unwrap_or_default();
         let spec = config.spec.clone().unwrap_or_default();
         let image = tokio::select! {
-            image = self.image(&spec.image, &request.pull, request.platform, request.login) => image?,
+            image = self.image(&config, &request.pull, request.platform, request.login) => image?,
             // A pull takes its time: nobody looks for a container that comes so long after.
             () = caller.gone() => return Err(SingleError::Failed("nobody waits any more".to_owned())),
         };
@@ -123,14 +123,19 @@ impl Singles {
 
     async fn image(
         &self,
-        name: &str,
+        config: &ContainerConfig,
         pull: &str,
         platform: Option<v1::Platform>,
         login: Option<RegistryLogin>,
     ) -> Result<Image, SingleError> {
         let invalid = |error: &dyn std::fmt::Display| SingleError::Invalid(error.to_string());
         let images = &self.node().images;
-        let here = images.resolve(name).await.map_err(|error| invalid(&error))?;
+        let name = config.spec.as_ref().map_or("", |spec| &spec.image);
+        let here = match config.service_id.is_empty() {
+            true => images.resolve(name).await,
+            false => container::images::here(self.node(), name).await,
+        };
+        let here = here.map_err(|error| invalid(&error))?;
         let wanted = platform.as_ref().map(Platform::from);
         // What is here for another platform is not what was asked for.
         let is_it =

@@ -137,6 +137,10 @@ fn no_service_runs_an_image_whose_id_begins_like_the_name_of_its_own() {
     let text = format!("services: {{a: {{image: '{name}', pull_policy: never, restart: 'no'}}}}");
     let refused = lab.ctl(&["stack", "deploy", "-f", &lab.agent.file("app.yml", &text), "app"]);
     assert!(refused.stderr.contains("is not on this node"), "{refused:?}");
+    let create = ["service", "create", "-d", "--name", "like", "--replicas", "0"];
+    lab.agent.must(&[&create[..], &["--no-resolve-image", name]].concat());
+    let refused = lab.ctl(&["run", "--pull", "never", "--like", "like", "true"]);
+    assert!(refused.stderr.contains("no such image"), "{refused:?}");
 }
 
 #[test]

@@ -105,10 +105,7 @@ impl Writer<'_> {
     /// itself. Others would carry data out of internal networks, and end or slow down what is not theirs.
     fn strange_errors(&mut self) {
         let (veths, errors) = (self.veths(), self.chains.named("ERRORS"));
-        let icmp = match self.view.family {
-            Family::V4 => "icmp",
-            Family::V6 => "ipv6-icmp",
-        };
+        let icmp = self.icmp();
         for chain in ["INPUT", "FORWARD"] {
             let rule = format!("-i {veths} -p {icmp} -m conntrack --ctstate RELATED -j {errors}");
             self.add(Table::Filter, chain, rule);
@@ -127,6 +124,14 @@ impl Writer<'_> {
             if let Some(others) = &self.view.others {
                 self.nodes_alone(others);
             }
+        }
+        if self.view.others.is_some() {
+            // The way between nodes is for containers. Nodes try it by echoes, and by connections that may be refused.
+            let (device, icmp) = (self.names.overlay(), self.icmp());
+            let begun = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
+            let reset = format!("-i {device} -p tcp {begun} -j REJECT --reject-with tcp-reset");
+            self.add(Table::Filter, "INPUT", reset);
+            self.add(Table::Filter, "INPUT", format!("-i {device} ! -p {icmp} {begun} -j DROP"));
         }
         let veths = self.veths();
         let troubles: &[&str] = match self.view.family {
@@ -334,6 +339,13 @@ impl Writer<'_> {
         for Device { name, .. } in &view.closed {
             self.add(Table::Filter, "FORWARD", format!("-i {name} -j {between}"));
             self.add(Table::Filter, "BETWEEN", format!("-o {name} -j DROP"));
+        }
+    }
+
+    fn icmp(&self) -> &'static str {
+        match self.view.family {
+            Family::V4 => "icmp",
+            Family::V6 => "ipv6-icmp",
         }
     }
 

@@ -58,6 +58,7 @@ pub(super) const CHAINS: &str = r#"
   chain input {
     type filter hook input priority filter - 1; policy accept;
     BETWEEN_NODES
+    NOT_FOR_THE_HOST
     STRANGE_ERRORS
     iifname "VETHS" TROUBLE ct state != { established, related } drop
     NEIGHBOURS
@@ -168,6 +169,10 @@ pub(super) const STRANGE_ERRORS: &str = "    iifname \"VETHS\" ct state related 
 pub(super) const WRAPPED_BY_OTHERS: &str =
     "    udp dport OVERLAY_PORT FAMILY daddr @peers FAMILY saddr != @peers drop
     udp dport OVERLAY_PORT iifname \"OVERLAY_DEVICE\" FAMILY daddr != @subnets drop\n";
+
+/// The way between nodes is for containers: the host's programs are reached by its links, where firewalls know who sends.
+/// Nodes try the way by echoes, and by connections that may be refused.
+pub(super) const NOT_FOR_THE_HOST: &str = "    iifname \"OVERLAY_DEVICE\" meta l4proto != { icmp, ipv6-icmp } ct state != { established, related } goto refuse\n";
 
 /// What another node has let pass to containers. This one is not its router to anywhere else.
 pub(super) const FROM_NODES: &str =
