@@ -90,6 +90,13 @@ fn an_image_that_is_pushed_to_the_cluster_is_there_for_all_nodes_and_outlives_it
         assert_eq!(got, status, "a worker has what it can name, and no list: {path}");
     }
 
+    let grpc = ["--unix-socket", &socket, "-H", "content-type: application/grpc", "-d", ""];
+    for path in ["shoal.v1.NodeCa/IssueCertificate", "shoal.v1.Dispatcher/Session"] {
+        let (status, head, _) =
+            ask(worker, "x:x", "POST", &format!("http://registry/{path}"), &grpc);
+        assert!(status == 404 && !head.contains("grpc"), "nothing else is passed on: {head}");
+    }
+
     let everywhere =
         first.must(&["image", "ls", "--all-nodes", "cluster/team/tools", "--format", "{{.Tag}}"]);
     let mut everywhere: Vec<&str> = everywhere.lines().collect();

@@ -140,6 +140,10 @@ impl Registry {
 
     async fn send(&self, address: &str, request: Request<Body>) -> Result<Response<Body>, Refusal> {
         let (mut head, body) = request.into_parts();
+        // It goes with this node's certificate, which is all that the managers' other services ask for.
+        if !Self::expects(head.uri.path()) {
+            return Err(Refusal::Path(head.uri.path().chars().take(200).collect()));
+        }
         // The connection knows where to; the rest is of the one that the request came by.
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         head.uri = path.parse().map_err(|_| Refusal::Path(String::new()))?;
