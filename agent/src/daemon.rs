@@ -128,6 +128,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     node.network.settled();
     systemd::tell_ready();
     tokio::spawn(singles.clone().keep_told());
+    tokio::spawn(singles.clone().follow_networks());
 
     let part = async {
         let membership = unlocked(&config, &identity, &address, &role, &mut attempted).await?;

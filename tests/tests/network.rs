@@ -158,10 +158,10 @@ fn names_are_answered_on_a_network_whose_port_for_them_somebody_has() {
     }
     let mut agent = Agent::start();
     agent.import_busybox();
-    let takes = "@all = map { IO::Socket::INET->new(LocalPort => 5453, @$_) or die } \
+    let takes = "@all = map { IO::Socket::INET->new(LocalPort => 453, @$_) or die } \
                  [Proto => 'udp'], [Listen => 1]; sleep 1000";
     let _taken = agent.host.start("perl", &["-MIO::Socket::INET", "-e", takes]);
-    let taken = || agent.host.run("ss", &["-Hltun", "sport", "=", ":5453"]);
+    let taken = || agent.host.run("ss", &["-Hltun", "sport", "=", ":453"]);
     until("the port is taken", taken, |found| found.lines().count() == 2);
     agent.must(&["network", "create", "app"]);
     for name in ["one", "two"] {
@@ -480,4 +480,35 @@ fn a_port_with_the_proxy_protocol_begins_with_who_calls() {
     until("the node too", || call(false, "127.0.0.1"), |log| log.contains(&own));
     assert!(log.lines().all(|line| line.contains("20 fb 68 69")), "port 8443, then hi: {log}");
     agent.must(&["service", "rm", "web"]);
+}
+
+#[test]
+fn who_is_on_a_network_that_goes_with_its_stack_goes_on_with_its_others() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let text = "services: {w: {image: busybox, command: sleep 1000, stop_grace_period: 0s}}\n\
+                networks: {default: {attachable: true}}";
+    agent.must(&["stack", "deploy", "-f", &agent.file("app.yml", text), "app"]);
+    agent.must(&[
+        "run",
+        "-d",
+        "--name",
+        "one",
+        "--network",
+        "app_default",
+        "busybox",
+        "sleep",
+        "1000",
+    ]);
+    agent.must(&["network", "connect", "bridge", "one"]);
+    agent.must(&["stack", "rm", "app"]);
+    let routes = || agent.must(&["exec", "one", "ip", "route"]);
+    let is_by_bridge = |routes: &String| routes.starts_with("default") && !routes.contains("eth0");
+    until("its way out is by the other", routes, is_by_bridge);
+    let finds = || agent.ctl(&["exec", "one", "nslookup", "-type=a", "one."]).code;
+    until("names are answered there", finds, |code| *code == 0);
 }

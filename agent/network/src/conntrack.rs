@@ -30,8 +30,10 @@ const TUPLE_PROTOCOL: u16 = 2;
 const IPV4_SOURCE: u16 = 1;
 const IPV6_SOURCE: u16 = 3;
 const PROTOCOL_NUMBER: u16 = 1;
+const SOURCE_PORT: u16 = 2;
 const DESTINATION_PORT: u16 = 3;
-/// Of a filter: which parts of the reply's tuple it is about, and that this is its sender.
+/// Of a filter: which parts of either tuple it is about, and that this is its sender.
+const ORIGINAL_FLAGS: u16 = 1;
 const REPLY_FLAGS: u16 = 2;
 const BY_SOURCE: u32 = 1;
 const UDP: u8 = 17;
@@ -53,8 +55,15 @@ pub(crate) struct Flow {
     pub(crate) is_answered: bool,
     /// By a service's address or a published port.
     pub(crate) is_led: bool,
-    /// The node's port, where it has left under the node's address.
-    pub(crate) left_by: Option<u16>,
+    /// Its sender's port and the node's, where it has left under the node's address.
+    pub(crate) left_by: Option<(u16, u16)>,
+}
+
+/// Flows that the kernel picks out itself, which costs a hundredth of reading them all.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Which {
+    From(IpAddr),
+    LedTo(IpAddr),
 }
 
 pub(crate) struct Conntrack(Socket);
@@ -68,19 +77,18 @@ impl Conntrack {
         Ok(Self(socket))
     }
 
-    /// Shows each flow of the family, or each of those that were led to one address, with what names it for
-    /// [`Self::forget`]. The kernel picks those out itself, which costs a hundredth of reading them all.
+    /// Shows each flow of the family, or some of them, with what names it for [`Self::forget`].
     ///
     /// # Errors
     /// The kernel does not tell.
     pub(crate) fn each(
         &self,
         family: Family,
-        to: Option<IpAddr>,
+        which: Option<Which>,
         mut look: impl FnMut(Flow, &[u8]),
     ) -> io::Result<()> {
         let mut query = Vec::new();
-        let filter = to.map(filter).unwrap_or_default();
+        let filter = which.map(filter).unwrap_or_default();
         message(&mut query, GET, REQUEST | DUMP, family.number(), 0, &filter);
         self.0.send(&query, 0)?;
         let mut part = Vec::with_capacity(PART);
@@ -118,14 +126,18 @@ fn nest(into: &mut Vec<u8>, kind: u16, parts: &[(u16, &[u8])]) {
     attribute_into(into, kind | NESTED, &body);
 }
 
-fn filter(to: IpAddr) -> Vec<u8> {
+fn filter(which: Which) -> Vec<u8> {
+    let (sender, tuple, flags) = match which {
+        Which::From(from) => (from, TUPLE_ORIGINAL, ORIGINAL_FLAGS),
+        Which::LedTo(to) => (to, TUPLE_REPLY, REPLY_FLAGS),
+    };
     let (mut address, mut filter) = (Vec::new(), Vec::new());
-    match to {
-        IpAddr::V4(to) => nest(&mut address, TUPLE_IP, &[(IPV4_SOURCE, &to.octets())]),
-        IpAddr::V6(to) => nest(&mut address, TUPLE_IP, &[(IPV6_SOURCE, &to.octets())]),
+    match sender {
+        IpAddr::V4(four) => nest(&mut address, TUPLE_IP, &[(IPV4_SOURCE, &four.octets())]),
+        IpAddr::V6(six) => nest(&mut address, TUPLE_IP, &[(IPV6_SOURCE, &six.octets())]),
     }
-    attribute_into(&mut filter, TUPLE_REPLY | NESTED, &address);
-    nest(&mut filter, FILTER, &[(REPLY_FLAGS, &BY_SOURCE.to_ne_bytes())]);
+    attribute_into(&mut filter, tuple | NESTED, &address);
+    nest(&mut filter, FILTER, &[(flags, &BY_SOURCE.to_ne_bytes())]);
     filter
 }
 
@@ -164,16 +176,18 @@ fn source(tuple: &[u8]) -> Option<IpAddr> {
 fn flow(body: &[u8]) -> Option<(Flow, &[u8])> {
     let status = u32::from_be_bytes(find(body, STATUS)?.try_into().ok()?);
     let (name, reply) = (find(body, TUPLE_ORIGINAL)?, find(body, TUPLE_REPLY)?);
-    let transport = find(reply, TUPLE_PROTOCOL)?;
-    let protocol = find(transport, PROTOCOL_NUMBER)?;
-    let port = find(transport, DESTINATION_PORT).and_then(|port| port.try_into().ok());
+    let protocol = find(find(reply, TUPLE_PROTOCOL)?, PROTOCOL_NUMBER)?;
+    let port = |tuple, which| {
+        Some(u16::from_be_bytes(find(find(tuple, TUPLE_PROTOCOL)?, which)?.try_into().ok()?))
+    };
+    let ports = port(name, SOURCE_PORT).zip(port(reply, DESTINATION_PORT));
     let flow = Flow {
         from: source(name)?,
         to: source(reply)?,
         is_udp: protocol == [UDP],
         is_answered: status & ANSWERED != 0,
         is_led: status & LED_THERE != 0,
-        left_by: port.map(u16::from_be_bytes).filter(|_| status & MASQUERADED != 0),
+        left_by: ports.filter(|_| status & MASQUERADED != 0),
     };
     Some((flow, name))
 }
@@ -245,7 +259,7 @@ mod tests {
         let to = |address: Option<IpAddr>| {
             let mut found = Vec::new();
             let look = |flow: Flow, name: &[u8]| found.push((flow.to, name.to_vec()));
-            conntrack.each(Family::V4, address, look).unwrap();
+            conntrack.each(Family::V4, address.map(Which::LedTo), look).unwrap();
             found.retain(|(to, _)| to.is_loopback());
             found
         };

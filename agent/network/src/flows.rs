@@ -4,7 +4,9 @@
 //! So a client whose node has died is served by its own second try, and one with an open connection is told
 //! that it is over (RFC 9293, section 3.10.7.1) and does not wait in vain.
 //!
-//! A flow that has left by a port which is published later is forgotten too: it would get what clients send there.
+//! A flow that has left by a port which is published later is forgotten too: it would get what clients send there. So is
+//! one of a server that has sent from its port before that led to it. And what a container has sent out by UDP ends with
+//! it: who keeps answering would reach that port of the next one with its address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,8 +16,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ipnet::IpNet;
 use tokio::sync::Notify;
 
-use crate::conntrack::{Conntrack, Flow};
+use crate::conntrack::{Conntrack, Flow, Which};
 use crate::desired::{Desired, Network};
+use crate::masquerade::EPHEMERAL;
 use crate::view::{Family, View};
 
 /// Flows to more addresses than these are found by reading the whole table once.
@@ -32,6 +35,8 @@ pub(crate) struct Places {
     endpoints: BTreeSet<IpAddr>,
     /// Containers of all nodes, as far as this one knows them.
     containers: BTreeSet<IpAddr>,
+    /// Those of them on this node.
+    own: BTreeSet<IpAddr>,
     /// Those of them on nodes that the managers have not heard of.
     silent: BTreeSet<IpAddr>,
     /// As [`SourcePorts::published`](crate::masquerade::SourcePorts::published).
@@ -65,6 +70,7 @@ impl Places {
             subnets: networks().map(|network| network.subnet).collect(),
             gateways: networks().map(|network| network.gateway).collect(),
             endpoints: views.iter().flat_map(|view| &view.endpoints).copied().collect(),
+            own: own.clone().collect(),
             containers: own.chain(held).chain(homes().map(|(address, _)| *address)).collect(),
             silent: silent.map(|(address, _)| *address).collect(),
         }
@@ -72,7 +78,9 @@ impl Places {
 
     /// Where flows may lead to that must not any more.
     fn lost_since(&self, before: &Self) -> Look {
-        if self.subnets != before.subnets || !self.published.is_subset(&before.published) {
+        let has_other_ports =
+            !self.published.is_subset(&before.published) || self.own_ports != before.own_ports;
+        if self.subnets != before.subnets || has_other_ports {
             return Look::All;
         }
         let left = before.endpoints.difference(&self.endpoints);
@@ -81,14 +89,25 @@ impl Places {
         Look::At(lost.copied().collect())
     }
 
-    /// Whether a container's flow has a port that is another's. An open connection has had it first, and is with one client.
-    fn is_shadowed_by(&self, flow: &Flow) -> bool {
-        let Some(port) = flow.left_by.filter(|port| self.published.contains(port)) else {
+    /// Whether a container's flow has left by another port than it would now. An open connection has had it first, and is
+    /// with one client.
+    fn has_wrong_port(&self, flow: &Flow) -> bool {
+        let Some((own, left_by)) = flow.left_by else { return false };
+        let is_container = |address| self.subnets.iter().any(|subnet| subnet.contains(address));
+        if !is_container(&flow.from) || is_container(&flow.to) || !flow.is_udp && flow.is_answered {
             return false;
-        };
-        (flow.is_udp || !flow.is_answered)
-            && self.subnets.iter().any(|subnet| subnet.contains(&flow.from))
-            && !self.own_ports.contains(&(flow.from, port))
+        }
+        // Its container has ended while no engine was here.
+        if flow.is_udp
+            && !self.containers.contains(&flow.from)
+            && !self.gateways.contains(&flow.from)
+        {
+            return true;
+        }
+        match flow.is_udp && self.own_ports.contains(&(flow.from, own)) {
+            true => left_by != own,
+            false => self.published.contains(&left_by) || !EPHEMERAL.contains(&left_by),
+        }
     }
 
     /// Whether a flow that was led to that address stays.
@@ -152,6 +171,8 @@ struct State {
     places: Places,
     /// Networks that have gone, until their flows have been looked at.
     gone: BTreeSet<IpNet>,
+    /// Addresses whose containers here have ended, until their flows have been looked at. Others may have them by then.
+    ended: BTreeSet<IpAddr>,
     /// Containers on silent nodes whose hosts are gone.
     given_up: BTreeSet<IpAddr>,
     /// All that an engine before this one has left is known.
@@ -161,7 +182,7 @@ struct State {
 impl State {
     fn keep(&self, flow: &Flow) -> bool {
         if !flow.is_led {
-            return !self.places.is_shadowed_by(flow);
+            return !self.places.has_wrong_port(flow);
         }
         let is_gone = self.given_up.contains(&flow.to)
             || self.gone.iter().any(|subnet| subnet.contains(&flow.to));
@@ -193,7 +214,8 @@ impl Flows {
         state.gone.retain(|subnet| !places.subnets.contains(subnet));
         let before = std::mem::replace(&mut state.places, places);
         let lost = state.places.lost_since(&before);
-        if !lost.is_none() {
+        state.ended.extend(before.own.difference(&state.places.own));
+        if !lost.is_none() || !state.ended.is_empty() {
             state.gone.extend(before.subnets.difference(&state.places.subnets).copied());
             state.look.add(lost);
             self.shared.wake.notify_one();
@@ -263,19 +285,22 @@ impl Flows {
 
     /// How many there were.
     fn forget(&self) -> io::Result<usize> {
-        let (look, gone) = {
+        let (look, gone, ended) = {
             let mut state = self.state();
             if !state.is_whole {
                 return Ok(0);
             }
-            (std::mem::take(&mut state.look), state.gone.clone())
+            (std::mem::take(&mut state.look), state.gone.clone(), std::mem::take(&mut state.ended))
         };
-        let forgotten = self.forget_some(&look);
+        let forgotten = forget_sent(&ended).and_then(|sent| Ok(sent + self.forget_some(&look)?));
         let mut state = self.state();
         match &forgotten {
             Ok(_) => state.gone.retain(|subnet| !gone.contains(subnet)),
             // With the next.
-            Err(_) => state.look.add(look),
+            Err(_) => {
+                state.look.add(look);
+                state.ended.extend(ended);
+            }
         }
         forgotten
     }
@@ -309,7 +334,7 @@ impl Flows {
         to: Option<IpAddr>,
     ) -> io::Result<usize> {
         let mut found = Vec::new();
-        conntrack.each(family, to, |flow, name| {
+        conntrack.each(family, to.map(Which::LedTo), |flow, name| {
             if !self.state().keep(&flow) {
                 found.push((flow, name.to_vec()));
             }
@@ -319,6 +344,28 @@ impl Flows {
         found.iter().try_for_each(|(_, name)| conntrack.forget(family, name))?;
         Ok(found.len())
     }
+}
+
+/// Forgets the datagrams that have left from these addresses; how many flows there were.
+fn forget_sent(ended: &BTreeSet<IpAddr>) -> io::Result<usize> {
+    let conntrack = Conntrack::open()?;
+    let mut found = Vec::new();
+    for family in [Family::V4, Family::V6] {
+        let own = ended.iter().filter(|address| family.has(**address));
+        let mut some: Vec<_> = own.map(|address| Some(Which::From(*address))).collect();
+        if some.len() > MOST {
+            some = vec![None];
+        }
+        for which in some {
+            conntrack.each(family, which, |flow, name| {
+                if flow.is_udp && flow.left_by.is_some() && ended.contains(&flow.from) {
+                    found.push((family, name.to_vec()));
+                }
+            })?;
+        }
+    }
+    found.iter().try_for_each(|(family, name)| conntrack.forget(*family, name))?;
+    Ok(found.len())
 }
 
 #[cfg(test)]
@@ -342,7 +389,7 @@ mod tests {
             ..Places::default()
         };
         let gone = BTreeSet::from(["10.9.0.0/24".parse().unwrap()]);
-        State { look: Look::default(), places, gone, given_up: set(&[9]), is_whole: true }
+        State { places, gone, given_up: set(&[9]), is_whole: true, ..State::default() }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::desired::{Desired, Protocol};
 use crate::view::{Balanced, Front};
 
 /// From where Linux picks ports for its programs, which services therefore avoid, to the last.
-const EPHEMERAL: RangeInclusive<u16> = 32_768..=65_535;
+pub(crate) const EPHEMERAL: RangeInclusive<u16> = 32_768..=65_535;
 /// Fewer are too few for a node's connections to one server.
 const FEWEST: usize = 1024;
 

@@ -371,6 +371,7 @@ fn guard(names: &Names, view: &View, table: &str) -> String {
     }
     text.push_str("}\n");
     text.replace("VETHS", &names.veths())
+        .replace("OVERLAY_DEVICE", &names.overlay())
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
         .replace("SENT_BY_A_PROGRAM", SENT_BY_A_PROGRAM)
         .replace("WRAPPED", &format!("{:#x}", overlay::WRAPPED))

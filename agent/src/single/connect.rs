@@ -106,27 +106,72 @@ impl Singles {
         if !before.attached {
             return Ok(());
         }
-        let failed = |error: &dyn std::fmt::Display| SingleError::Failed(error.to_string());
         let places = self.places(single).await?;
+        self.attach_anew(single, &in_force(self.shown_places(before)), &places).await
+    }
+
+    /// Who runs on a network that goes with its stack goes on with its others: the way out, ports and names are by those
+    /// then. It is on a network of that name again from its next start. Never ends.
+    pub(crate) async fn follow_networks(self) {
+        let mut cluster = self.node().cluster.subscribe();
+        let mut known = cluster.borrow_and_update().networks.clone();
+        while cluster.changed().await.is_ok() {
+            let before =
+                std::mem::replace(&mut known, cluster.borrow_and_update().networks.clone());
+            let is_gone = |id: &String| before.contains_key(id) && !known.contains_key(id);
+            if !before.keys().any(is_gone) {
+                continue;
+            }
+            for single in self.all() {
+                let has_lost = |record: &ContainerRecord| {
+                    record.attached && record.networks.iter().any(|held| is_gone(&held.network_id))
+                };
+                if !has_lost(&single.record()) {
+                    continue;
+                }
+                let _busy = single.busy.lock().await;
+                let record = single.record();
+                let (had, has) = (self.places_among(&record, &before), self.shown_places(&record));
+                if has_lost(&record)
+                    && let Err(error) =
+                        self.attach_anew(&single, &in_force(had), &in_force(has)).await
+                {
+                    tracing::warn!(container.id = single.id, %error, "it lacks a way out");
+                }
+            }
+        }
+    }
+
+    /// Gives one that runs these interfaces, and the files that go with them.
+    async fn attach_anew(
+        &self,
+        single: &Arc<Single>,
+        before: &[Attached],
+        places: &[Attached],
+    ) -> Result<(), SingleError> {
+        let failed = |error: &dyn std::fmt::Display| SingleError::Failed(error.to_string());
         self.apply_network().await;
-        let requests = self.interfaces(&places).await?;
+        let requests = self.interfaces(places).await?;
         let (runtime, id) = (self.node().runtime.clone(), single.id.clone());
         let netns = container::blocking(move || runtime.network_namespace(&id)).await;
         let netns = netns.map_err(|error| failed(&error))?;
         let attached = self.node().network.attach(&single.id, &netns.path(), &requests).await;
         attached.map_err(|error| failed(&error))?;
         let spec = single.record().config.unwrap_or_default().spec.unwrap_or_default();
-        let shown = self.shown_places(before).into_iter().filter_map(|(_, place)| place);
         let of = |places: &[Attached]| {
             let networks = places.iter().map(|place| (&place.network, place.address));
             container::Place::on(container::hostname(&single.id, &spec), networks)
         };
-        let (before, now) = (of(&shown.collect::<Vec<_>>()), of(&places));
+        let (before, now) = (of(before), of(places));
         let (node, id) = (self.node().clone(), single.id.clone());
         let renew = move || container::renew_files(&node, &id, &spec, &before, &now);
         let renewed = tokio::task::spawn_blocking(renew).await;
         renewed.map_err(|error| failed(&error))?.map_err(|error| failed(&error))
     }
+}
+
+fn in_force(places: Vec<(ContainerNetwork, Option<Attached>)>) -> Vec<Attached> {
+    places.into_iter().filter_map(|(_, place)| place).collect()
 }
 
 fn is_same(a: &ContainerNetwork, b: &ContainerNetwork) -> bool {

@@ -1,7 +1,7 @@
 //! A single container's places on networks: the node's own, which gives addresses here while it runs,
 //! and those of the cluster, whose managers give one for as long as the container is there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -337,8 +337,16 @@ impl Singles {
         &self,
         record: &ContainerRecord,
     ) -> Vec<(ContainerNetwork, Option<Attached>)> {
+        self.places_among(record, &self.node().cluster.borrow().networks)
+    }
+
+    /// The same where the cluster has these networks, by their ids.
+    pub(super) fn places_among(
+        &self,
+        record: &ContainerRecord,
+        known: &BTreeMap<String, net::Network>,
+    ) -> Vec<(ContainerNetwork, Option<Attached>)> {
         let config = record.config.clone().unwrap_or_default();
-        let cluster = self.node().cluster.borrow();
         let mut held = record.networks.iter();
         let place = |one: &ContainerNetwork, network: net::Network, address| Attached {
             network,
@@ -353,7 +361,7 @@ impl Singles {
                 address.map(|address| place(&one, self.node().fabric.network().clone(), address))
             } else {
                 held.next().and_then(|held| {
-                    let network = cluster.networks.get(&held.network_id)?.clone();
+                    let network = known.get(&held.network_id)?.clone();
                     let address: ipnet::Ipv4Net = held.address.parse().ok()?;
                     Some(place(&one, network, address.addr()))
                 })

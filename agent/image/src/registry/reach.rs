@@ -40,9 +40,9 @@ enum Nearness {
 struct Settings {
     /// The registry's own host; none for strangers.
     registry: Option<String>,
-    /// The furthest that its name has meant. Who owns the name can have it mean this machine too, but not this alone: he
+    /// The furthest address that its name has meant. Who owns the name can have it mean this machine too, but not this alone: he
     /// has to answer.
-    furthest: Mutex<Option<Nearness>>,
+    furthest: Mutex<Option<IpAddr>>,
     /// Hosts of the operator's proxies, which are often on this machine.
     proxies: BTreeSet<String>,
     apart: Apart,
@@ -98,11 +98,11 @@ impl Reach {
 
     /// That may be asked.
     fn nearest(&self) -> Nearness {
-        let own = self.0.registry.as_deref().and_then(literal).map(|own| self.nearness(own));
-        own.or_else(|| *self.furthest()).unwrap_or(Nearness::Afar)
+        let own = self.0.registry.as_deref().and_then(literal).or_else(|| *self.furthest());
+        own.map_or(Nearness::Afar, |own| self.nearness(own))
     }
 
-    fn furthest(&self) -> MutexGuard<'_, Option<Nearness>> {
+    fn furthest(&self) -> MutexGuard<'_, Option<IpAddr>> {
         self.0.furthest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -115,7 +115,11 @@ impl Reach {
     fn choose(&self, name: &str, mut all: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, Near> {
         if self.0.registry.as_deref() == Some(name) {
             let mut furthest = self.furthest();
-            *furthest = all.iter().map(|one| self.nearness(one.ip())).chain(*furthest).min();
+            *furthest = all
+                .iter()
+                .map(SocketAddr::ip)
+                .chain(*furthest)
+                .min_by_key(|one| self.nearness(*one));
         }
         if !self.0.proxies.contains(name) {
             let nearest = self.nearest();
@@ -223,6 +227,15 @@ mod tests {
             assert_eq!(choose(name, &["127.0.0.1", "10.208.4.2"]), 0, "{name}");
         }
         assert!(reach.check("10.208.4.2").is_err());
+    }
+
+    #[test]
+    fn a_registry_may_be_asked_for_before_its_network_is_there() {
+        let is_there = Arc::new(std::sync::OnceLock::new());
+        let known = Arc::clone(&is_there);
+        let reach = Reach::new("own", Arc::new(move |_| known.get().is_some()));
+        let choose = || reach.choose("own", vec![([10, 208, 4, 2], 0).into()]);
+        assert!(choose().is_ok() && is_there.set(()).is_ok() && choose().is_ok());
     }
 
     #[tokio::test]

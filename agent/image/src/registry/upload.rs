@@ -221,7 +221,7 @@ impl Session {
         // `0-0` is said of one byte, and of none.
         let is_begun = answer.status() == StatusCode::NO_CONTENT && last > 0;
         let url = self.place(&answer).ok()?;
-        is_begun.then_some(Place { url, from: last + 1, least: place.least })
+        is_begun.then_some(Place { url, from: last.checked_add(1)?, least: place.least })
     }
 
     /// Puts a manifest under a tag: from then on it is an image there.

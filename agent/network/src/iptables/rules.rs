@@ -94,11 +94,12 @@ impl Writer<'_> {
         }
     }
 
-    /// Where no network has IPv6, containers send none: not by the addresses that each link has for itself
+    /// Where no network has IPv6, containers and other nodes send none: not by the addresses that each link has for itself
     /// either, which the host answers at.
     fn no_ipv6(&mut self) {
-        let rule = format!("-i {} -j DROP", self.veths());
-        self.add(Table::Raw, "PREROUTING", rule);
+        for device in [self.veths(), self.names.overlay()] {
+            self.add(Table::Raw, "PREROUTING", format!("-i {device} -j DROP"));
+        }
     }
 
     /// An ICMP error speaks of a connection, and is taken for a part of it: a container's only of one that it has
@@ -319,13 +320,17 @@ impl Writer<'_> {
         for Range { subnet, .. } in self.view.networks.iter().filter(|network| network.internal) {
             self.add(Table::Filter, "NETWORKS", format!("-s {subnet} ! -d {subnet} -j DROP"));
         }
-        let rules: [fn(&Range) -> String; 4] = [
+        let rules: [fn(&Range) -> String; 3] = [
             |one| format!("-d {} -m conntrack --ctstate DNAT -j ACCEPT", one.subnet),
             |one| format!("-s {} -d {} -j ACCEPT", one.subnet, one.subnet),
             |one| format!("-d {} -j DROP", one.subnet),
-            |one| format!("-s {} -j ACCEPT", one.subnet),
         ];
         rules.iter().for_each(|rule| self.each(Table::Filter, "NETWORKS", rule));
+        // Only what is from containers is left. What has no ports would take all that its peer sends so to the node.
+        for protocol in ["tcp", "udp", "sctp", self.icmp()] {
+            self.add(Table::Filter, "NETWORKS", format!("-p {protocol} -j ACCEPT"));
+        }
+        self.add(Table::Filter, "NETWORKS", "-j DROP".to_owned());
     }
 
     /// Nothing passes between devices that forwarded nothing before there were containers, but what stays on a bridge:

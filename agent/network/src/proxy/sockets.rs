@@ -202,8 +202,15 @@ impl Sockets {
             return Ok(port);
         }
         match self.open_for_names(gateway, dns::PORT) {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                let free = (0..TRIES).find_map(|_| self.open_for_names(gateway, 0).ok());
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied
+                ) =>
+            {
+                // Rather one that no login can have.
+                let mut others = (dns::PORT + 1..).take(TRIES).chain([0; TRIES]);
+                let free = others.find_map(|port| self.open_for_names(gateway, port).ok());
                 free.ok_or(error)
             }
             opened => opened,
@@ -274,13 +281,19 @@ mod tests {
     /// As a container on the host's network does before there is the gateway.
     #[test]
     fn names_have_another_port_where_somebody_has_theirs() {
+        if !rustix::process::geteuid().is_root() {
+            return assert!(
+                std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(),
+                "it lacks root"
+            );
+        }
         let [one, other] = [1, 2].map(|last| IpAddr::from([127, 9, 7, last]));
         let datagrams = UdpSocket::bind((one, dns::PORT)).unwrap();
         let connections = TcpListener::bind((other, dns::PORT)).unwrap();
         let mut sockets = Sockets::default();
         for gateway in [one, other] {
             let port = sockets.listen_for_names(gateway).unwrap();
-            assert_ne!(port, dns::PORT);
+            assert!(port != dns::PORT && port < 1024, "no login has it: {port}");
             assert!(Place::for_names((gateway, port).into()).all(|place| sockets.has(&place)));
             TcpStream::connect((gateway, port)).unwrap();
         }

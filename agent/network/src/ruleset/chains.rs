@@ -1,10 +1,11 @@
 //! The chains that are the same on every host. Words in capitals are filled in by who puts them together.
 
-/// Where no network has IPv6, containers send none: not by the addresses that each link has for itself
+/// Where no network has IPv6, containers and other nodes send none: not by the addresses that each link has for itself
 /// either, which the host answers at. Clients of published ports may.
 pub(super) const NO_IPV6: &str = r#"  chain no_ipv6 {
     type filter hook prerouting priority raw; policy accept;
     iifname "VETHS" drop
+    iifname "OVERLAY_DEVICE" drop
   }
   chain input {
     type filter hook input priority filter - 1; policy accept;
@@ -33,6 +34,7 @@ pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
 /// What every table has. Established flows keep the translation that they began with. An internal network
 /// has nothing of the node's but names: of what is translated, only questions for them lead to a gateway. What comes in is
 /// looked at before other firewalls drop what they do not know: a port that leads nowhere is to say so beside them too.
+/// What has no ports does not leave: all that its peer sends of that protocol to the node would be the container's.
 pub(super) const CHAINS: &str = r#"
   chain prerouting {
     type nat hook prerouting priority dstnat; policy accept;
@@ -91,7 +93,8 @@ pub(super) const CHAINS: &str = r#"
     FAMILY daddr @subnets ct status dnat accept
     FAMILY saddr . FAMILY daddr @same_network accept
     FAMILY daddr @subnets drop
-    FAMILY saddr @subnets accept
+    FAMILY saddr @subnets meta l4proto { tcp, udp, sctp, icmp, ipv6-icmp } accept
+    FAMILY saddr @subnets drop
     STRANGERS
   }
 "#;

@@ -151,7 +151,7 @@ fn without_networks_the_node_is_guarded_and_others_from_it() {
 #[test]
 fn what_is_not_of_containers_passes_as_little_as_before() {
     let script = closed(vec![network(1)]);
-    let rules = "    ip saddr @subnets accept\n    iifname . oifname @bridges accept\n    \
+    let rules = "    ip saddr @subnets drop\n    iifname . oifname @bridges accept\n    \
                  iifname @closed oifname @closed drop\n  }\n";
     assert!(script.contains(rules), "{script}");
 }
@@ -548,7 +548,7 @@ fn questions_for_names_lead_to_where_they_are_answered_or_to_nobody() {
     let host = Host { dns: [(second, Some(40_001)), (third, None)].into(), ..Host::default() };
     let views = View::all(&desired, &Marks::default(), &host);
     let script = Rules::new(&Names::new(""), &views).script();
-    let led = "{ 10.1.0.1 : 10.1.0.1 . 5453, 10.2.0.1 : 10.2.0.1 . 40001 }";
+    let led = "{ 10.1.0.1 : 10.1.0.1 . 453, 10.2.0.1 : 10.2.0.1 . 40001 }";
     assert_eq!(elements(&script, "dns"), Some(led));
     let refused = "    ip daddr 10.3.0.1 meta l4proto { tcp, udp } th dport 53 reject\n";
     assert_eq!(script.matches("dport 53 reject\n").count(), 1);

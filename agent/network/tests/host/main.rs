@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 17] = [
+const TESTS: [(&str, fn()); 18] = [
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
@@ -71,6 +71,10 @@ const TESTS: [(&str, fn()); 17] = [
     (
         "shadowed::a_container_tells_of_errors_of_its_own_alone",
         shadowed::a_container_tells_of_errors_of_its_own_alone,
+    ),
+    (
+        "shadowed::nothing_is_answered_to_the_next_with_an_address",
+        shadowed::nothing_is_answered_to_the_next_with_an_address,
     ),
     ("shadowed::no_container_sends_from_no_address", shadowed::no_container_sends_from_no_address),
 ];

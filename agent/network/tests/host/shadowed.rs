@@ -1,12 +1,11 @@
 //! What a container gets by sending from ports and addresses that are not its own.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::path::Path;
 
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType};
-use shoal_network::{Desired, Endpoint, PortMode, Protocol, PublishedPort, Service};
+use rustix::net::{AddressFamily, SocketType, ipproto};
+use shoal_network::{Container, Desired, Endpoint, PortMode, Protocol, PublishedPort, Service};
 
 use crate::lab::{self, FIREWALLS, attach, idle, neighbour, network, run_in, until};
 
@@ -37,11 +36,20 @@ fn publishing(ports: &[u16]) -> Desired {
         endpoints: vec![endpoint],
         ..Service::default()
     };
-    Desired { networks: vec![network()], services: vec![service], ..Desired::default() }
+    let mut desired = Desired { services: vec![service], ..crate::guarded::desired() };
+    let mut thief = Container { id: "thief".to_owned(), ..desired.containers[0].clone() };
+    thief.attachments[0].address = THIEF;
+    desired.containers.push(thief);
+    desired
 }
 
 fn socket(host: &Path, port: u16) -> UdpSocket {
     lab::on(host, move || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap())
+}
+
+fn raw(host: &Path, protocol: rustix::net::Protocol) -> UdpSocket {
+    let open = move || rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(protocol));
+    lab::on(host, open).unwrap().into()
 }
 
 /// Whom a client outside hears from, when that port of a container sends to it.
@@ -78,12 +86,47 @@ pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
             served.set_nonblocking(true).unwrap();
             let comes = || client.send_to(&[], (NODE, 50_000)).and_then(|_| served.recv(&mut []));
             until(&format!("{kind}: the server is asked"), comes, Result::is_ok).await.unwrap();
+
+            // A server that sends before its port leads to it.
+            assert_ne!(seen(&client, &server, 5061).port(), 5061, "{kind}");
+            engine.apply(&publishing(&[5061])).await.unwrap();
+            let left_by = || seen(&client, &server, 5061).port();
+            until(&format!("{kind}: it has its own"), left_by, |port| *port == 5061).await;
+
+            // GRE, which has no ports.
+            let peer = raw(&outside, ipproto::GRE);
+            raw(&thief, ipproto::GRE).send_to(&[0; 4], "192.0.2.2:0").unwrap();
+            seen(&client, &thief, 0);
+            peer.set_nonblocking(true).unwrap();
+            assert!(peer.recv(&mut []).is_err(), "{kind}");
             for one in ["server", "thief"] {
                 engine.detach(one).await.unwrap();
             }
             engine.remove_all().await.unwrap();
         });
     }
+}
+
+pub(crate) fn nothing_is_answered_to_the_next_with_an_address() {
+    let outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    lab::block_on(async {
+        let engine = lab::engine(FIREWALLS[0], dir.path()).await;
+        engine.apply(&publishing(&[])).await.unwrap();
+        engine.settled();
+        let (first, client) = (idle(), socket(&outside, 0));
+        attach(&engine, "one", &first, SERVER).await;
+        let left_by = seen(&client, &first, 5432);
+        // At once another has its address.
+        engine.apply(&Desired { containers: Vec::new(), ..publishing(&[]) }).await.unwrap();
+        engine.apply(&publishing(&[])).await.unwrap();
+        let host = UdpSocket::bind(left_by).unwrap();
+        host.set_nonblocking(true).unwrap();
+        let comes = || client.send_to(&[], left_by).and_then(|_| host.recv(&mut []));
+        until("the port is the node's again", comes, Result::is_ok).await.unwrap();
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
 }
 
 /// Its port may become the nodes' when its checksum is made.
@@ -127,8 +170,7 @@ pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
         let dir = tempfile::tempdir().unwrap();
         lab::block_on(async {
             let engine = lab::engine(kind, dir.path()).await;
-            let containers = crate::guarded::desired().containers;
-            engine.apply(&Desired { containers, ..publishing(&[5060]) }).await.unwrap();
+            engine.apply(&publishing(&[5060])).await.unwrap();
             let server = idle();
             attach(&engine, "server", &server, SERVER).await;
             let [others, own] = [7777, 5060].map(|port| {
@@ -139,19 +181,11 @@ pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
             let host = UdpSocket::bind((NODE, 7777)).unwrap();
             others.send(&[]).unwrap();
             let SocketAddr::V4(client) = lab::receive(&host).unwrap().1 else { panic!("IPv6") };
-            lab::on(&server, move || {
-                let (flags, icmp) = (SockFlag::empty(), SockProtocol::Icmp);
-                let raw = nix::sys::socket::socket(AddressFamily::Inet, SockType::Raw, flags, icmp);
-                let error = error_about(client, SocketAddrV4::new(NODE, 7777));
-                UdpSocket::from(raw.unwrap()).send_to(&error, client).unwrap();
-            });
+            let error = error_about(client, SocketAddrV4::new(NODE, 7777));
+            raw(&server, ipproto::ICMP).send_to(&error, client).unwrap();
             // Nobody listens there, and its kernel says so.
-            own.send(&[]).unwrap();
-            assert_eq!(
-                lab::receive(&own).unwrap_err().kind(),
-                ErrorKind::ConnectionRefused,
-                "{kind}"
-            );
+            let is_refused = || own.send(&[]).is_err();
+            until(&format!("{kind}: its own error comes"), is_refused, |is| *is).await;
             assert!(others.take_error().unwrap().is_none(), "{kind}");
             engine.detach("server").await.unwrap();
             engine.remove_all().await.unwrap();

@@ -240,7 +240,12 @@ impl SlotPass<'_> {
             state => state < TaskState::Ready && !self.live().any(|task| task.id != current.id),
         };
         let wanted = || files::wanted_by(self.tasks, current.spec_version);
-        is_next && wanted().first().is_some_and(|holder| holder.order() > current.order())
+        // One that is told to run does so meanwhile, and its node gives it the volumes that are there.
+        let is_lacking = |holder: &&Arc<Task>| {
+            let has_them = current.desired == TaskState::Running && holder.node == current.node;
+            holder.order() > current.order() && !(self.pass.start_first && has_them)
+        };
+        is_next && wanted().first().is_some_and(is_lacking)
     }
 
     /// One without a place is to go where the slot's files are by now.

@@ -38,7 +38,7 @@ fn range(number: u8) -> Range {
         gateway: address(number, 1),
         internal: false,
         is_shared: true,
-        dns: Some(5453),
+        dns: Some(453),
     }
 }
 
@@ -121,7 +121,7 @@ fn a_port_that_leads_nowhere_refuses_in_the_words_of_its_protocol() {
          --reject-with tcp-reset\n\
          -A SHOAL-INPUT -p udp -m udp --dport 53 -j REJECT --reject-with icmp6-port-unreachable\nCOMMIT\n\
          *raw\n:SHOAL-PREROUTING - [0:0]\n-I PREROUTING -j SHOAL-PREROUTING\n\
-         -A SHOAL-PREROUTING -i sh00+ -j DROP\nCOMMIT\n",
+         -A SHOAL-PREROUTING -i sh00+ -j DROP\n-A SHOAL-PREROUTING -i shoalvx-00 -j DROP\nCOMMIT\n",
     );
 }
 
@@ -256,7 +256,7 @@ fn every_chain_that_is_led_to_is_made_also_of_a_node_that_is_alone() {
 fn where_no_network_has_ipv6_containers_send_none() {
     let six = View { family: Family::V6, ..view(Vec::new()) };
     let wanted = "*raw\n:SHOAL-PREROUTING - [0:0]\n-I PREROUTING -j SHOAL-PREROUTING\n\
-        -A SHOAL-PREROUTING -i sh00+ -j DROP\nCOMMIT\n";
+        -A SHOAL-PREROUTING -i sh00+ -j DROP\n-A SHOAL-PREROUTING -i shoalvx-00 -j DROP\nCOMMIT\n";
     assert_text(&six, wanted);
     assert!(rules(&view(Vec::new())).is_empty());
 }
