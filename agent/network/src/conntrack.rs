@@ -1,7 +1,7 @@
 //! The kernel's table of connections. The messages are those of linux/netfilter/nfnetlink_conntrack.h.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_sys::Socket;
 
@@ -59,11 +59,12 @@ pub(crate) struct Flow {
     pub(crate) left_by: Option<(u16, u16)>,
 }
 
-/// Flows that the kernel picks out itself, which costs a hundredth of reading them all.
+/// Flows that the kernel picks out itself, which costs a hundredth of reading them all. Not by IPv6 addresses:
+/// of those many kernels give all flows but the ones that are asked for (`ctnetlink_filter_match_tuple`).
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Which {
-    From(IpAddr),
-    LedTo(IpAddr),
+    From(Ipv4Addr),
+    LedTo(Ipv4Addr),
 }
 
 pub(crate) struct Conntrack(Socket);
@@ -132,10 +133,7 @@ fn filter(which: Which) -> Vec<u8> {
         Which::LedTo(to) => (to, TUPLE_REPLY, REPLY_FLAGS),
     };
     let (mut address, mut filter) = (Vec::new(), Vec::new());
-    match sender {
-        IpAddr::V4(four) => nest(&mut address, TUPLE_IP, &[(IPV4_SOURCE, &four.octets())]),
-        IpAddr::V6(six) => nest(&mut address, TUPLE_IP, &[(IPV6_SOURCE, &six.octets())]),
-    }
+    nest(&mut address, TUPLE_IP, &[(IPV4_SOURCE, &sender.octets())]);
     attribute_into(&mut filter, tuple | NESTED, &address);
     nest(&mut filter, FILTER, &[(flags, &BY_SOURCE.to_ne_bytes())]);
     filter
@@ -194,7 +192,7 @@ fn flow(body: &[u8]) -> Option<(Flow, &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, UdpSocket};
+    use std::net::UdpSocket;
     use std::process::Command;
 
     use nix::sched::{CloneFlags, unshare};
@@ -256,14 +254,14 @@ mod tests {
             let _ = socket.send_to(&[], (Ipv4Addr::new(127, 0, 0, last), port));
         }
         let conntrack = Conntrack::open().unwrap();
-        let to = |address: Option<IpAddr>| {
+        let to = |address: Option<Ipv4Addr>| {
             let mut found = Vec::new();
             let look = |flow: Flow, name: &[u8]| found.push((flow.to, name.to_vec()));
             conntrack.each(Family::V4, address.map(Which::LedTo), look).unwrap();
             found.retain(|(to, _)| to.is_loopback());
             found
         };
-        let three = IpAddr::from([127, 0, 0, 3]);
+        let three = Ipv4Addr::from([127, 0, 0, 3]);
         let found = to(Some(three));
         assert!(found.len() == 2 && found.iter().all(|(to, _)| *to == three), "{found:?}");
         assert!(to(None).len() >= 4);

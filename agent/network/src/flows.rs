@@ -318,8 +318,8 @@ impl Flows {
                 _ if !has_some => {}
                 Look::All => count += self.forget_of(&conntrack, family, None)?,
                 Look::At(places) => {
-                    for to in places.iter().filter(|to| family.has(**to)) {
-                        count += self.forget_of(&conntrack, family, Some(*to))?;
+                    for which in readings(family, places, Which::LedTo) {
+                        count += self.forget_of(&conntrack, family, which)?;
                     }
                 }
             }
@@ -331,10 +331,10 @@ impl Flows {
         &self,
         conntrack: &Conntrack,
         family: Family,
-        to: Option<IpAddr>,
+        which: Option<Which>,
     ) -> io::Result<usize> {
         let mut found = Vec::new();
-        conntrack.each(family, to.map(Which::LedTo), |flow, name| {
+        conntrack.each(family, which, |flow, name| {
             if !self.state().keep(&flow) {
                 found.push((flow, name.to_vec()));
             }
@@ -346,17 +346,27 @@ impl Flows {
     }
 }
 
+/// How the table is read for the flows of these addresses; none: all of it.
+fn readings(
+    family: Family,
+    addresses: &BTreeSet<IpAddr>,
+    which: fn(Ipv4Addr) -> Which,
+) -> Vec<Option<Which>> {
+    let own = addresses.iter().filter(|address| family.has(**address));
+    let each = own.map(|address| match address {
+        IpAddr::V4(four) => Some(Some(which(*four))),
+        IpAddr::V6(_) => None,
+    });
+    let each: Option<Vec<_>> = each.collect();
+    each.filter(|each| each.len() <= MOST).unwrap_or_else(|| vec![None])
+}
+
 /// Forgets the datagrams that have left from these addresses; how many flows there were.
 fn forget_sent(ended: &BTreeSet<IpAddr>) -> io::Result<usize> {
     let conntrack = Conntrack::open()?;
     let mut found = Vec::new();
     for family in [Family::V4, Family::V6] {
-        let own = ended.iter().filter(|address| family.has(**address));
-        let mut some: Vec<_> = own.map(|address| Some(Which::From(*address))).collect();
-        if some.len() > MOST {
-            some = vec![None];
-        }
-        for which in some {
+        for which in readings(family, ended, Which::From) {
             conntrack.each(family, which, |flow, name| {
                 if flow.is_udp && flow.left_by.is_some() && ended.contains(&flow.from) {
                     found.push((family, name.to_vec()));
