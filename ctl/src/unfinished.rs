@@ -98,7 +98,7 @@ impl Unfinished {
     /// # Errors
     /// There can't be such a file.
     pub(crate) fn new(path: &Path) -> anyhow::Result<Self> {
-        Self::begin(path, None).with_context(|| format!("can't make {}", path.display()))
+        Self::begin(path, 0o666, true).with_context(|| format!("can't make {}", path.display()))
     }
 
     /// For its owner alone, whatever it was before.
@@ -106,10 +106,16 @@ impl Unfinished {
     /// # Errors
     /// There can't be such a file.
     pub(crate) fn private(path: &Path) -> anyhow::Result<Self> {
-        Self::begin(path, Some(0o600)).with_context(|| format!("can't make {}", path.display()))
+        Self::begin(path, 0o600, false).with_context(|| format!("can't make {}", path.display()))
     }
 
-    fn begin(path: &Path, mode: Option<u32>) -> io::Result<Self> {
+    /// For its owner alone, unless it takes the place of one of his.
+    fn discreet(path: &Path) -> anyhow::Result<Self> {
+        Self::begin(path, 0o600, true).with_context(|| format!("can't make {}", path.display()))
+    }
+
+    /// `mode`: its rights, where it `inherits` none.
+    fn begin(path: &Path, mode: u32, inherits: bool) -> io::Result<Self> {
         let Place::File { path: place, found } = place(path)? else {
             return Ok(Self { file: File::create(path)?, path: path.to_owned(), part: None });
         };
@@ -118,11 +124,11 @@ impl Unfinished {
         }
         let part = Part::beside(&place);
         // Its owner's alone until it has the rights that it is to have.
-        let first = if found.is_some() { Some(0o600) } else { mode };
+        let first = if found.is_some() { 0o600 } else { mode };
         let mut options = OpenOptions::new();
-        options.write(true).create_new(true).mode(first.unwrap_or(0o666));
+        options.write(true).create_new(true).mode(first);
         let file = options.open(part.path())?;
-        if let Some(found) = found.filter(|_| mode.is_none()) {
+        if let Some(found) = found.filter(|_| inherits) {
             // Only root gives files away.
             let _ = fchown(&file, Some(found.uid()), Some(found.gid()));
             file.set_permissions(Permissions::from_mode(found.mode() & 0o777))?;
@@ -236,7 +242,7 @@ pub(crate) async fn write_archive<T>(
     };
     mind_signals()?;
     // As in Docker: it has what only root may read in the image or the container.
-    let mut file = if path.exists() { Unfinished::new(path)? } else { Unfinished::private(path)? };
+    let mut file = Unfinished::discreet(path)?;
     while let Some(piece) = next {
         file.write(data(&piece))?;
         next = pieces.message().await?;
@@ -303,8 +309,9 @@ mod tests {
             return;
         }
         assert!(Unfinished::new(&link).is_err() && !victim.exists());
-        Unfinished::new(&his).unwrap().finish().unwrap();
-        assert_eq!(fs::metadata(&his).unwrap().uid(), 0);
+        Unfinished::discreet(&his).unwrap().finish().unwrap();
+        let made = fs::metadata(&his).unwrap();
+        assert_eq!((made.uid(), made.mode() & 0o777), (0, 0o600));
     }
 
     #[test]

@@ -397,9 +397,11 @@ fn secrets_are_in_no_image_no_cache_and_no_log() {
         "{failed:#?}"
     );
     spec.dockerfile = Some(format!("FROM busybox\nRUN {run} {show}\n"));
-    let built = shop.build_as(spec);
+    let built = shop.build_as(spec.clone());
     built.must();
     assert!(!format!("{built:?} {failed:?}").contains("h0rse"));
+    spec.secrets.clear();
+    assert!(shop.build_as(spec).error.contains("exit code"), "it has nothing of the cache's");
     let left = shop.run(&["sh", "-c", "ls -d /run 2>/dev/null || true"]);
     assert_eq!(left, "", "not even the folder is left");
     let found = Command::new("grep").args(["-rl", "h0rse-battery"]).arg(shop.agent.dir()).output();

@@ -249,6 +249,7 @@ impl Engine {
         applied.desired = Some(Arc::clone(&desired));
         applied.leads = views.iter().any(|view| !view.balanced.is_empty());
         self.shared.flows.follow(Places::of(&answering, &views));
+        self.shared.flows.make_way().await;
         let peers = others.map(|others| others.peers.clone()).unwrap_or_default();
         let is_news = |known: &mut _| std::mem::replace(known, peers.clone()) != peers;
         self.shared.peers.send_if_modified(is_news);

@@ -5,8 +5,8 @@
 //! that it is over (RFC 9293, section 3.10.7.1) and does not wait in vain.
 //!
 //! A flow that has left by a port which is published later is forgotten too: it would get what clients send there. So is
-//! one of a server that has sent from its port before that led to it. And what a container has sent out by UDP ends with
-//! it: who keeps answering would reach that port of the next one with its address.
+//! one of a server that has sent from its port before that led to it. And what a container has begun with other hosts ends
+//! with it: who keeps answering would reach that port of the next one with its address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -35,8 +35,8 @@ pub(crate) struct Places {
     endpoints: BTreeSet<IpAddr>,
     /// Containers of all nodes, as far as this one knows them.
     containers: BTreeSet<IpAddr>,
-    /// Those of them on this node.
-    own: BTreeSet<IpAddr>,
+    /// Those of them on this node, each with its id.
+    own: BTreeSet<(IpAddr, String)>,
     /// Those of them on nodes that the managers have not heard of.
     silent: BTreeSet<IpAddr>,
     /// As [`SourcePorts::published`](crate::masquerade::SourcePorts::published).
@@ -57,10 +57,15 @@ impl Places {
         let silent = homes().filter(|(_, node)| is_silent(node));
         let dual: Vec<&Network> =
             desired.networks.iter().filter(|network| network.subnet6.is_some()).collect();
-        let held = desired.held.iter().flat_map(|address| {
+        let both = |address: &Ipv4Addr| {
             let second = dual.iter().find(|network| network.subnet.contains(address));
             let second = second.and_then(|network| network.second(*address)).map(IpAddr::V6);
             [Some(IpAddr::V4(*address)), second].into_iter().flatten()
+        };
+        let held = desired.held.iter().flat_map(both);
+        let by_id = desired.containers.iter().flat_map(|container| {
+            let addresses = container.attachments.iter().flat_map(|one| both(&one.address));
+            addresses.map(|address| (address, container.id.clone()))
         });
         let own = views.iter().flat_map(|view| &view.own).copied();
         let ports = || views.iter().map(|view| &view.source_ports);
@@ -70,7 +75,7 @@ impl Places {
             subnets: networks().map(|network| network.subnet).collect(),
             gateways: networks().map(|network| network.gateway).collect(),
             endpoints: views.iter().flat_map(|view| &view.endpoints).copied().collect(),
-            own: own.clone().collect(),
+            own: by_id.collect(),
             containers: own.chain(held).chain(homes().map(|(address, _)| *address)).collect(),
             silent: silent.map(|(address, _)| *address).collect(),
         }
@@ -134,6 +139,8 @@ pub(crate) struct Flows {
 struct Shared {
     state: Mutex<State>,
     wake: Notify,
+    /// Held while flows of containers that have ended are forgotten.
+    forgetting: Mutex<()>,
 }
 
 /// Which flows are to be looked at.
@@ -214,7 +221,7 @@ impl Flows {
         state.gone.retain(|subnet| !places.subnets.contains(subnet));
         let before = std::mem::replace(&mut state.places, places);
         let lost = state.places.lost_since(&before);
-        state.ended.extend(before.own.difference(&state.places.own));
+        state.ended.extend(before.own.difference(&state.places.own).map(|(address, _)| *address));
         if !lost.is_none() || !state.ended.is_empty() {
             state.gone.extend(before.subnets.difference(&state.places.subnets).copied());
             state.look.add(lost);
@@ -285,23 +292,43 @@ impl Flows {
 
     /// How many there were.
     fn forget(&self) -> io::Result<usize> {
-        let (look, gone, ended) = {
+        let (look, gone) = {
             let mut state = self.state();
             if !state.is_whole {
                 return Ok(0);
             }
-            (std::mem::take(&mut state.look), state.gone.clone(), std::mem::take(&mut state.ended))
+            (std::mem::take(&mut state.look), state.gone.clone())
         };
-        let forgotten = forget_sent(&ended).and_then(|sent| Ok(sent + self.forget_some(&look)?));
+        let forgotten = self.forget_ended().and_then(|sent| Ok(sent + self.forget_some(&look)?));
         let mut state = self.state();
         match &forgotten {
             Ok(_) => state.gone.retain(|subnet| !gone.contains(subnet)),
             // With the next.
-            Err(_) => {
-                state.look.add(look);
-                state.ended.extend(ended);
-            }
+            Err(_) => state.look.add(look),
         }
+        forgotten
+    }
+
+    /// Returns when no container has an address whose flows are still another's: its own would be forgotten with them.
+    pub(crate) async fn make_way(&self) {
+        let is_taken_over = {
+            let state = self.state();
+            state.places.own.iter().any(|(address, _)| state.ended.contains(address))
+        };
+        let flows = self.clone();
+        if is_taken_over
+            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || flows.forget_ended()).await
+        {
+            tracing::warn!(%error, "a container has flows of the last one with its address");
+        }
+    }
+
+    fn forget_ended(&self) -> io::Result<usize> {
+        let _alone = self.shared.forgetting.lock().unwrap_or_else(PoisonError::into_inner);
+        let ended = self.state().ended.clone();
+        let forgotten = forget_sent(&ended);
+        // Also after a failure: later the addresses may have flows of others.
+        self.state().ended.retain(|address| !ended.contains(address));
         forgotten
     }
 
@@ -361,14 +388,14 @@ fn readings(
     each.filter(|each| each.len() <= MOST).unwrap_or_else(|| vec![None])
 }
 
-/// Forgets the datagrams that have left from these addresses; how many flows there were.
+/// Forgets the flows that have left the node from these addresses; how many there were.
 fn forget_sent(ended: &BTreeSet<IpAddr>) -> io::Result<usize> {
     let conntrack = Conntrack::open()?;
     let mut found = Vec::new();
     for family in [Family::V4, Family::V6] {
         for which in readings(family, ended, Which::From) {
             conntrack.each(family, which, |flow, name| {
-                if flow.is_udp && flow.left_by.is_some() && ended.contains(&flow.from) {
+                if flow.left_by.is_some() && ended.contains(&flow.from) {
                     found.push((family, name.to_vec()));
                 }
             })?;

@@ -14,10 +14,10 @@ use crate::overlay;
 use crate::view::{Device, Family, Others, Range, View};
 use balance::Balance;
 use chains::{
-    ARRIVING, BETWEEN_NODES, CHAINS, FROM_NODES, IDLE_PORTS, NEIGHBOURS, NO_IPV6, NOT_FOR_THE_HOST,
-    NOT_HEARD, NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM, STRANGE_ERRORS, STRANGERS,
-    TOLD_APART, UNSPECIFIED, WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS, WRAPPED_BY_PROGRAMS,
-    WRAPPED_IN, WRAPPED_OUT,
+    ARRIVING, BETWEEN_NODES, CHAINS, FROM_NODES, FROM_NODES_V6, IDLE_PORTS, NEIGHBOURS, NO_IPV6,
+    NOT_FOR_THE_HOST, NOT_HEARD, NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM,
+    STRANGE_ERRORS, STRANGERS, TOLD_APART, UNSPECIFIED, WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS,
+    WRAPPED_BY_PROGRAMS, WRAPPED_IN, WRAPPED_OUT,
 };
 
 /// The rules of a table for each family of addresses.
@@ -84,7 +84,13 @@ struct Part {
     place: &'static str,
 }
 
-const PARTS: [Part; 8] = [
+const PARTS: [Part; 9] = [
+    Part {
+        name: "targets",
+        head: "set targets",
+        kind: "ADDRESS . inet_proto . inet_service",
+        place: "TARGETS_PLACE",
+    },
     Part {
         name: "own_ports",
         head: "set own_ports",
@@ -226,7 +232,8 @@ fn table(names: &Names, view: &View) -> Table {
     set(&mut text, "map gateway_of", "ADDRESS : ADDRESS; flags interval", &gateway_of);
     let strangers = closed(&mut text, &view.closed);
     text.push_str(CHAINS_PLACE);
-    let [own_ports, vips, published, published_at, at_home, crowding, refused, refused_at] = PARTS;
+    let [targets, own_ports, vips, published, published_at, at_home, crowding, refused, refused_at] =
+        PARTS;
     let places = [&own_ports, &vips, &published, &published_at, &crowding, &refused, &refused_at];
     places.iter().for_each(|part| text.push_str(part.place));
     let mut homes = Vec::new();
@@ -253,7 +260,14 @@ fn table(names: &Names, view: &View) -> Table {
             wrapped_by_others = WRAPPED_BY_OTHERS;
             (wrapped_in, wrapped_out) = (WRAPPED_IN, WRAPPED_OUT);
         }
-        (from_nodes, told_apart) = (FROM_NODES, TOLD_APART);
+        told_apart = TOLD_APART;
+        from_nodes = match family {
+            Family::V4 => FROM_NODES,
+            Family::V6 => {
+                text.push_str(targets.place);
+                FROM_NODES_V6
+            }
+        };
         own_address = others.own.to_string();
     }
     let (neighbours, no_address) = match family {
@@ -298,7 +312,19 @@ fn table(names: &Names, view: &View) -> Table {
     let own_ports = own.iter().map(|(address, port)| format!("{address} . {port}")).collect();
     let crowding = view.crowding.iter().map(ToString::to_string).collect();
     let (refused, refused_at) = self::refused(view);
-    let parts = [own_ports, vips, published, published_at, homes, crowding, refused, refused_at];
+    let targets =
+        view.targets.iter().map(|(at, protocol, port)| format!("{at} . {protocol} . {port}"));
+    let parts = [
+        targets.collect(),
+        own_ports,
+        vips,
+        published,
+        published_at,
+        homes,
+        crowding,
+        refused,
+        refused_at,
+    ];
     Table { family, table, frame, chains, parts, own: view.own.clone() }
 }
 

@@ -7,7 +7,9 @@ use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 
-use crate::desired::{Desired, Endpoint, Network, OwnPort, Protocol, PublishedPort, Service};
+use crate::desired::{
+    Desired, Endpoint, Network, OwnPort, PortMode, Protocol, PublishedPort, Service,
+};
 use crate::dns;
 use crate::masquerade::SourcePorts;
 use crate::overlay::Marks;
@@ -38,6 +40,9 @@ pub(crate) struct View {
     /// Ports of the node that are open and lead nowhere; with no address: at all that the family has.
     pub(crate) refused: BTreeSet<OwnPort>,
     pub(crate) source_ports: SourcePorts,
+    /// Of IPv6: the ports of containers here that published ones lead to. By other nodes nothing else is reached from other
+    /// networks. Their rules can't see to that: on Linux 6.1 a container has its packet's checksum put on the address.
+    pub(crate) targets: BTreeSet<(IpAddr, Protocol, u16)>,
 }
 
 /// What an engine has found of its host.
@@ -242,6 +247,10 @@ impl View {
             (*protocol, *port, at.filter(|address| !address.is_unspecified()))
         });
         let (networks, refused) = (ranges.collect(), refused.collect());
+        let targets = match family {
+            Family::V6 if others.is_some() => targets(desired, address),
+            Family::V4 | Family::V6 => BTreeSet::new(),
+        };
         let source_ports = SourcePorts::of(desired, &balanced, &host.reserved);
         Self {
             family,
@@ -254,8 +263,26 @@ impl View {
             crowding,
             refused,
             source_ports,
+            targets,
         }
     }
+}
+
+/// Of all of a service's containers, also those that take no connections yet: other nodes may hear of that first.
+fn targets(
+    desired: &Desired,
+    address: impl Fn(&str, Ipv4Addr) -> Option<IpAddr>,
+) -> BTreeSet<(IpAddr, Protocol, u16)> {
+    let mut targets = BTreeSet::new();
+    for service in desired.services.iter().filter(|service| !service.ports.is_empty()) {
+        let own = desired.containers.iter().filter(|container| container.service == service.name);
+        let places = own.flat_map(|container| &container.attachments);
+        for address in places.filter_map(|place| address(&place.network, place.address)) {
+            let ports = service.ports.iter().filter(|port| port.mode == PortMode::Ingress);
+            targets.extend(ports.map(|port| (address, port.protocol, port.target)));
+        }
+    }
+    targets
 }
 
 /// None where the rules have no part in it: the proxy serves what is of this node alone.

@@ -132,10 +132,10 @@ impl Commands {
         let interfaces: Vec<net::AttachRequest> = own.map(interface).into_iter().collect();
         let attached = async {
             if let Some(known) = known {
-                // What has gone wrong is logged there.
-                let _ = known.await;
+                let known = known.await.map_err(|error| StartError::Setup(error.to_string()))?;
+                known.map_err(|error| StartError::Setup(error.to_string()))?;
             }
-            node.runtime.attach(&command.id, false).await
+            Ok::<_, StartError>(node.runtime.attach(&command.id, false).await?)
         };
         let snapshot = command.snapshot().clone();
         match container::start(node, &wanted, snapshot, &interfaces, attached).await {

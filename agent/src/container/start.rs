@@ -48,7 +48,7 @@ pub(crate) async fn start<T>(
     wanted: &Wanted<'_>,
     snapshot: Snapshot,
     interfaces: &[AttachRequest],
-    held: impl Future<Output = Result<T, RuntimeError>>,
+    held: impl Future<Output = Result<T, impl Into<StartError>>>,
 ) -> Result<Started<T>, StartError> {
     let rootfs = rootfs(snapshot);
     let Wanted { id, spec, image, .. } = *wanted;
@@ -64,7 +64,7 @@ pub(crate) async fn start<T>(
         attached.map_err(|error| StartError::Setup(error.to_string()))?;
     }
     drop(created);
-    let held = held.await?;
+    let held = held.await.map_err(Into::into)?;
     let (runtime, id) = (node.runtime.clone(), wanted.id.to_owned());
     let pid = blocking(move || runtime.start(&id)).await?;
     Ok(Started { pid, args: args.unwrap_or_default(), held })

@@ -150,7 +150,7 @@ impl Singles {
         places: &[Attached],
     ) -> Result<(), SingleError> {
         let failed = |error: &dyn std::fmt::Display| SingleError::Failed(error.to_string());
-        self.apply_network().await;
+        self.require_network().await?;
         let requests = self.interfaces(places).await?;
         let (runtime, id) = (self.node().runtime.clone(), single.id.clone());
         let netns = container::blocking(move || runtime.network_namespace(&id)).await;

@@ -120,6 +120,13 @@ impl Singles {
 
     /// Puts the network of all that run in force.
     pub(super) async fn apply_network(&self) {
+        if let Err(error) = self.require_network().await {
+            tracing::error!("{error}");
+        }
+    }
+
+    /// The same for one that is to get an interface: without the rules it would reach everything.
+    pub(super) async fn require_network(&self) -> Result<(), SingleError> {
         let mut local = Local::default();
         for single in self.all() {
             let record = single.record();
@@ -175,14 +182,13 @@ impl Singles {
                 }],
             });
         }
-        match self.node().fabric.set_local(local).await {
-            Ok(report) => {
-                for error in report.ports {
-                    tracing::warn!(%error, "a published port");
-                }
-            }
-            Err(error) => tracing::error!(%error, "the network is not as it should be"),
+        let report = self.node().fabric.set_local(local).await.map_err(|error| {
+            SingleError::Failed(format!("the node's network is not as it should be: {error}"))
+        })?;
+        for error in report.ports {
+            tracing::warn!(%error, "a published port");
         }
+        Ok(())
     }
 }
 

@@ -275,7 +275,7 @@ impl Singles {
     pub(crate) fn lend_address(
         &self,
         container: &str,
-    ) -> Result<(Ipv4Addr, JoinHandle<()>), SingleError> {
+    ) -> Result<(Ipv4Addr, JoinHandle<Result<(), SingleError>>), SingleError> {
         let address = {
             let list = lock(&self.shared.list);
             let mut lent = lock(&self.shared.lent);
@@ -290,7 +290,7 @@ impl Singles {
             address
         };
         let this = self.clone();
-        Ok((address, tokio::spawn(async move { this.apply_network().await })))
+        Ok((address, tokio::spawn(async move { this.require_network().await })))
     }
 
     /// Gives such an address back; nothing happens when the container has none.

@@ -163,7 +163,10 @@ impl Singles {
         });
         if is_attached {
             // Before its interface is there, so that no packet of its own is ahead of the rules.
-            self.apply_network().await;
+            match places.is_empty() {
+                true => self.apply_network().await,
+                false => self.require_network().await?,
+            }
             self.shared.placing.notify_one();
             interfaces = self.interfaces(&places).await?;
         }

@@ -264,8 +264,9 @@ impl Work<'_> {
                 inputs.all.push(Input::Other(CommandMount { target, source }));
             }
             Mount::Secret { id, required, target, variable, owner } => {
-                inputs.about.push(json!(["secret", id, target, variable]));
                 let own = self.solver.spec.secrets.iter().find(|secret| secret.id == id);
+                // Who has none does not get what was made with one.
+                inputs.about.push(json!(["secret", id, target, variable, own.is_some()]));
                 let Some(secret) = own else {
                     return match required {
                         true => Err(at(place)(format!(
@@ -288,7 +289,7 @@ impl Work<'_> {
                 }
             }
             Mount::Ssh { id, required, target, owner } => {
-                inputs.about.push(json!(["ssh", id]));
+                inputs.about.push(json!(["ssh", id, self.solver.ssh.contains_key(&id)]));
                 let Some(socket) = self.solver.ssh.get(&id) else {
                     return match required {
                         true => Err(at(place)(format!(

@@ -307,7 +307,18 @@ impl Writer<'_> {
             self.add(Table::Filter, "NETWORKS", format!("-s {address} -j DROP"));
             self.add(Table::Filter, "NETWORKS", format!("-d {address} -j DROP"));
         }
-        if self.view.others.is_some() {
+        if self.view.others.is_some() && self.view.family == Family::V6 {
+            // What another node has let pass, as far as it can be meant so.
+            let from = format!("-i {device} ! -o {anchor}");
+            self.each(Table::Filter, "NETWORKS", |Range { subnet, .. }| {
+                format!("-s {subnet} -d {subnet} {from} -j ACCEPT")
+            });
+            for (at, protocol, port) in &self.view.targets {
+                let to = format!("-d {at} -i {device} -p {protocol} -m {protocol} --dport {port}");
+                self.add(Table::Filter, "NETWORKS", format!("{to} -j ACCEPT"));
+            }
+            self.add(Table::Filter, "NETWORKS", format!("{from} -j DROP"));
+        } else if self.view.others.is_some() {
             // What another node has let pass.
             self.each(Table::Filter, "NETWORKS", |Range { subnet, .. }| {
                 format!("-d {subnet} -i {device} ! -o {anchor} -j ACCEPT")

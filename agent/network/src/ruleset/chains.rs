@@ -93,7 +93,7 @@ pub(super) const CHAINS: &str = r#"
     FAMILY daddr @subnets ct status dnat accept
     FAMILY saddr . FAMILY daddr @same_network accept
     FAMILY daddr @subnets drop
-    FAMILY saddr @subnets meta l4proto { tcp, udp, sctp, icmp, ipv6-icmp } accept
+    FAMILY saddr @subnets meta l4proto { tcp, udp, sctp, icmp, icmpv6 } accept
     FAMILY saddr @subnets drop
     STRANGERS
   }
@@ -175,12 +175,18 @@ pub(super) const WRAPPED_BY_OTHERS: &str =
 
 /// The way between nodes is for containers: the host's programs are reached by its links, where firewalls know who sends.
 /// Nodes try the way by echoes, and by connections that may be refused.
-pub(super) const NOT_FOR_THE_HOST: &str = "    iifname \"OVERLAY_DEVICE\" meta l4proto != { icmp, ipv6-icmp } ct state != { established, related } goto refuse\n";
+pub(super) const NOT_FOR_THE_HOST: &str = "    iifname \"OVERLAY_DEVICE\" meta l4proto != { icmp, icmpv6 } ct state != { established, related } goto refuse\n";
 
 /// What another node has let pass to containers. This one is not its router to anywhere else.
 pub(super) const FROM_NODES: &str =
     "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY daddr @subnets accept
     iifname \"OVERLAY_DEVICE\" FAMILY daddr != @subnets drop\n";
+
+/// The same, as far as it can be meant so.
+pub(super) const FROM_NODES_V6: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "ANCHOR" FAMILY saddr . FAMILY daddr @same_network accept
+    iifname "OVERLAY_DEVICE" FAMILY daddr . meta l4proto . th dport @targets accept
+    iifname "OVERLAY_DEVICE" oifname != "ANCHOR" drop
+"#;
 
 /// IPv6 asks with multicast packets from the containers' own addresses who has one (RFC 4861). There is
 /// nothing else on the link to a container: by that address it would pass as nobody's.

@@ -117,13 +117,12 @@ pub(crate) fn nothing_is_answered_to_the_next_with_an_address() {
         let (first, client) = (idle(), socket(&outside, 0));
         attach(&engine, "one", &first, SERVER).await;
         let left_by = seen(&client, &first, 5432);
-        // At once another has its address.
-        engine.apply(&Desired { containers: Vec::new(), ..publishing(&[]) }).await.unwrap();
-        engine.apply(&publishing(&[])).await.unwrap();
+        let mut next = publishing(&[]);
+        next.containers[0].id = "next".to_owned();
+        engine.apply(&next).await.unwrap();
         let host = UdpSocket::bind(left_by).unwrap();
-        host.set_nonblocking(true).unwrap();
-        let comes = || client.send_to(&[], left_by).and_then(|_| host.recv(&mut []));
-        until("the port is the node's again", comes, Result::is_ok).await.unwrap();
+        client.send_to(&[], left_by).unwrap();
+        lab::receive(&host).expect("the port is the node's again");
         engine.detach("one").await.unwrap();
         engine.remove_all().await.unwrap();
     });

@@ -54,6 +54,7 @@ fn view(networks: Vec<Range>) -> View {
         crowding: BTreeSet::new(),
         refused: BTreeSet::new(),
         source_ports: SourcePorts::default(),
+        targets: BTreeSet::new(),
     }
 }
 
