@@ -400,8 +400,9 @@ pub(super) fn no_device_opens_for_what_copies_files(fixture: &Fixture) {
     };
     let device = || find().unwrap().join("root/tmp/device");
     until("it is in the container", || find().is_some() && device().exists());
-    let opened = fs::File::open(device());
-    assert_eq!(opened.unwrap_err().kind(), std::io::ErrorKind::PermissionDenied);
+    // It has the container's own view for a moment, before it looks at any file.
+    let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
+    until("no device opens", || fs::File::open(device()).is_err_and(is_denied));
 }
 
 /// Of what procfs has besides the processes there is one for all: `chmod` in a container would count on the host.
