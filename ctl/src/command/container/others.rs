@@ -14,7 +14,7 @@ use super::look;
 /// Other containers, by name or id.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Others {
-    /// Mount what another container has mounted, at the same places: CONTAINER[:ro]
+    /// Mount what another container on this node has mounted, at the same places: CONTAINER[:ro]
     #[arg(long, value_name = "CONTAINER")]
     volumes_from: Vec<String>,
     /// Another container, by a name of one's own: CONTAINER[:ALIAS]. Names on a network work without
