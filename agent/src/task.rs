@@ -118,6 +118,7 @@ impl Tasks {
         let hostname = |task: &Task| template::hostname(&self.node, task);
         let given = |task: &str| self.node.ports.of(task);
         let own = self.node.id.to_string();
+        self.node.hosts.retain(self.assigned.peer_addresses());
         let find = |host: &str| self.node.hosts.address(host);
         let desired = self.assigned.network(&own, self.node.address, hostname, given, find);
         let trouble = match self.node.fabric.set_cluster(desired).await {

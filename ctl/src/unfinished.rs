@@ -110,7 +110,10 @@ impl Unfinished {
     }
 
     /// For its owner alone, unless it takes the place of one of his.
-    fn discreet(path: &Path) -> anyhow::Result<Self> {
+    ///
+    /// # Errors
+    /// There can't be such a file.
+    pub(crate) fn discreet(path: &Path) -> anyhow::Result<Self> {
         Self::begin(path, 0o600, true).with_context(|| format!("can't make {}", path.display()))
     }
 

@@ -234,3 +234,31 @@ fn who_may_not_join_is_told_why() {
     let last = cluster.managers[0].ctl(&["node", "rm", "--force", "m1"]);
     assert!(last.code == 1 && last.stderr.contains("is the only manager"), "{last:#?}");
 }
+
+/// A worker says by itself which volumes it has.
+#[test]
+fn a_container_like_a_services_takes_nothing_to_a_node_that_is_not_for_it() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let (manager, worker) = (&cluster.managers[0], &cluster.workers[0]);
+    cluster.agents().into_iter().for_each(Agent::import_busybox);
+    worker.must(&["run", "--rm", "-v", "data:/d", "busybox", "touch", "/d/at-the-worker"]);
+    let settings = r#"{"proxies": {"default": {"httpProxy": "http://ann:pass@proxy"}}}"#;
+    std::fs::create_dir_all(manager.docker_config()).unwrap();
+    std::fs::write(manager.docker_config().join("config.json"), settings).unwrap();
+    for (name, role) in [("there", "worker"), ("here", "manager")] {
+        let constraint = format!("node.role=={role}");
+        let create = ["service", "create", "--name", name, "--constraint", &constraint];
+        let rest = ["--replicas", "0", "--mount", "src=data,dst=/d", "busybox", "sleep", "1000"];
+        manager.must(&[&create[..], &rest].concat());
+    }
+    let words = "echo $(ls /d) $HTTP_PROXY";
+    let like = |name| manager.must(&["run", "--rm", "--like", name, "sh", "-c", words]);
+    let known = || manager.must(&["node", "inspect", "--format", "api", "w1"]);
+    until("the worker has told of its volume", known, |shown| shown.contains("\"data\""));
+    assert_eq!(like("there"), "at-the-worker\n");
+    assert_eq!(like("here"), "http://ann:pass@proxy\n");
+}

@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::time::Instant;
 
 use serde_json::Value;
@@ -211,6 +213,47 @@ fn rules_that_somebody_takes_away_are_back_within_two_seconds() {
     until("they are back", client, by_rules);
     assert!(agent.host.run("nft", &["list", "tables"]).contains("theirs"));
     agent.must(&["stack", "rm", "hello"]);
+}
+
+/// Without its rules a container would reach all networks.
+#[test]
+fn nothing_starts_on_a_network_while_the_firewall_refuses_the_rules() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::prepare();
+    let (programs, refusing) = (agent.dir().join("bin"), agent.dir().join("refusing"));
+    fs::create_dir(&programs).unwrap();
+    let path = std::env::var("PATH").unwrap();
+    for name in ["nft", "iptables-restore", "iptables-nft-restore", "iptables-legacy-restore"] {
+        let script = format!(
+            "#!/bin/sh\n[ -e {} ] && echo no room >&2 && exit 1\nPATH='{path}' exec {name} \"$@\"\n",
+            refusing.display()
+        );
+        fs::write(programs.join(name), script).unwrap();
+        fs::set_permissions(programs.join(name), Permissions::from_mode(0o755)).unwrap();
+    }
+    agent.set_environment(&[("PATH", &format!("{}:{path}", programs.display()))]);
+    agent.restart();
+    agent.import_busybox();
+    agent.must(&["network", "create", "back"]);
+    fs::write(&refusing, "").unwrap();
+    let _ = agent.host.run("nft", &["flush", "ruleset"]);
+    let run = ["run", "--rm", "--network", "back", "busybox", "echo", "ran"];
+    let context = agent.dir().join("context");
+    fs::create_dir(&context).unwrap();
+    fs::write(context.join("Dockerfile"), "FROM busybox\nRUN true\n").unwrap();
+    for command in [&run[..], &["build", context.to_str().unwrap()]] {
+        let refused = agent.ctl(command);
+        assert!(refused.code != 0 && refused.stderr.contains("no room"), "{refused:#?}");
+    }
+    assert_eq!(
+        agent.must(&["run", "--rm", "--network", "none", "busybox", "echo", "ran"]),
+        "ran\n"
+    );
+    fs::remove_file(&refusing).unwrap();
+    assert_eq!(agent.must(&run), "ran\n");
 }
 
 /// A service on its node's network, one on none, and one with an address of its own and its host's name.

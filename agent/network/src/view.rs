@@ -273,13 +273,17 @@ fn targets(
     desired: &Desired,
     address: impl Fn(&str, Ipv4Addr) -> Option<IpAddr>,
 ) -> BTreeSet<(IpAddr, Protocol, u16)> {
+    let mut ports: BTreeMap<&str, Vec<&PublishedPort>> = BTreeMap::new();
+    for service in &desired.services {
+        let ingress = service.ports.iter().filter(|port| port.mode == PortMode::Ingress);
+        ports.entry(&service.name).or_default().extend(ingress);
+    }
     let mut targets = BTreeSet::new();
-    for service in desired.services.iter().filter(|service| !service.ports.is_empty()) {
-        let own = desired.containers.iter().filter(|container| container.service == service.name);
-        let places = own.flat_map(|container| &container.attachments);
+    for container in &desired.containers {
+        let Some(ports) = ports.get(container.service.as_str()) else { continue };
+        let places = container.attachments.iter();
         for address in places.filter_map(|place| address(&place.network, place.address)) {
-            let ports = service.ports.iter().filter(|port| port.mode == PortMode::Ingress);
-            targets.extend(ports.map(|port| (address, port.protocol, port.target)));
+            targets.extend(ports.iter().map(|port| (address, port.protocol, port.target)));
         }
     }
     targets

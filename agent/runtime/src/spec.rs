@@ -35,6 +35,16 @@ const MASKED: [&str; 12] = [
     "/sys/devices/virtual/powercap",
     "/sys/firmware",
 ];
+/// Hidden too: the rest of what procfs tells its root alone. It is of the host's memory, page by page and object by object,
+/// by which a process follows what others do, and aims at the kernel's heap.
+const HOSTS_MEMORY: [&str; 6] = [
+    "/proc/kpagecgroup",
+    "/proc/kpagecount",
+    "/proc/kpageflags",
+    "/proc/pagetypeinfo",
+    "/proc/slabinfo",
+    "/proc/vmallocinfo",
+];
 /// Write-protected on every host (Docker's list; see [`read_only`] for the rest of it).
 const READ_ONLY: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
@@ -243,7 +253,7 @@ fn masked() -> Vec<String> {
     let mut counts: Vec<String> =
         counts.filter_map(|path| path.to_str().map(str::to_owned)).collect();
     counts.sort();
-    MASKED.into_iter().map(str::to_owned).chain(counts).collect()
+    MASKED.into_iter().chain(HOSTS_MEMORY).map(str::to_owned).chain(counts).collect()
 }
 
 /// What is write-protected on this host: all of procfs that is no process's. The kernel has each of those files once,
@@ -265,7 +275,7 @@ fn read_only(confined_by: &AppArmor) -> Vec<String> {
         }
         let path = format!("/proc/{name}");
         let is_own = !name.starts_with('.') && entry.file_type() != FileType::Symlink;
-        if is_own && !MASKED.contains(&path.as_str()) {
+        if is_own && !MASKED.iter().chain(&HOSTS_MEMORY).any(|hidden| *hidden == path) {
             paths.insert(path);
         }
     }

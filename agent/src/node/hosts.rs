@@ -1,12 +1,12 @@
 //! Where other nodes are. A node may be known by its host's name (`--advertise`). What that means is looked up now and
 //! then, and nobody waits for it; as long as nothing else is found, it is where it was.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -20,6 +20,8 @@ type Names = BTreeMap<String, Option<Ipv4Addr>>;
 
 pub(crate) struct Hosts {
     names: Mutex<Names>,
+    /// This node's.
+    own: OnceLock<String>,
     /// What an agent that starts while no name can be looked up goes by.
     file: PathBuf,
     asked: Notify,
@@ -34,7 +36,13 @@ impl Hosts {
             Some((name.to_owned(), address.parse().ok()))
         });
         let names = Mutex::new(known.collect());
-        Self { names, file, asked: Notify::new(), found: watch::Sender::default() }
+        Self {
+            names,
+            own: OnceLock::new(),
+            file,
+            asked: Notify::new(),
+            found: watch::Sender::default(),
+        }
     }
 
     fn names(&self) -> MutexGuard<'_, Names> {
@@ -58,10 +66,18 @@ impl Hosts {
     /// The same of this node's own, which is looked up now.
     pub(crate) fn own(&self, text: &str) -> Option<Ipv4Addr> {
         if text.parse::<SocketAddr>().is_err() {
+            self.own.get_or_init(|| text.to_owned());
             let found = text.to_socket_addrs().map(usable);
             self.take(BTreeMap::from([(text.to_owned(), found)]));
         }
         self.address(text)
+    }
+
+    /// Forgets all names but those: a node may go by one after the other.
+    pub(crate) fn retain<'a>(&self, used: impl Iterator<Item = &'a str>) {
+        let used: BTreeSet<&str> = used.collect();
+        let own = self.own.get();
+        self.names().retain(|name, _| used.contains(name.as_str()) || Some(name) == own);
     }
 
     /// Changes when a name means something else.
@@ -140,5 +156,17 @@ mod tests {
         assert_eq!(Hosts::open(file).address("w1.lan:2377"), Some(here), "the next agent's too");
         assert!(find(&hosts, Ok(Some(there))));
         assert_eq!(hosts.address("w1.lan:2377"), Some(there));
+    }
+
+    #[test]
+    fn names_that_no_node_has_any_more_are_forgotten() {
+        let dir = tempfile::tempdir().unwrap();
+        let hosts = Hosts::open(dir.path().join("hosts"));
+        hosts.own("localhost:2377");
+        for name in ["old.lan:2377", "new.lan:2377"] {
+            hosts.address(name);
+        }
+        hosts.retain(["new.lan:2377"].into_iter());
+        assert!(hosts.names().keys().eq(["localhost:2377", "new.lan:2377"]));
     }
 }

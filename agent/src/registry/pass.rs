@@ -37,7 +37,7 @@ pub(super) fn is_for_here(request: &Request<Body>, caller: Caller) -> bool {
 impl Registry {
     /// Whether a request at the nodes' port is for the registry.
     pub(crate) fn expects(path: &str) -> bool {
-        path.starts_with("/v2/")
+        path == "/v2" || path.starts_with("/v2/")
     }
 
     /// Answers another node. One that is no manager any more sends nobody on.

@@ -1,6 +1,7 @@
 //! A single container's network: on the node's own one, the host's, another container's, or none.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
 
 use shoal_network as net;
 use shoal_proto::v1::{
@@ -206,7 +207,7 @@ fn exposed(image_config: &str, own: &[PortSpec], published: &[PortSpec]) -> Vec<
         };
         Some(PortSpec {
             protocol: protocol.into(),
-            target_port: number.parse().ok()?,
+            target_port: number.parse::<NonZeroU16>().ok()?.get().into(),
             mode: PublishMode::Host.into(),
             ..PortSpec::default()
         })
@@ -224,4 +225,17 @@ pub(crate) fn shown_ports(record: &ContainerRecord) -> Vec<PortSpec> {
         ports.extend(exposed(&record.image_config, &config.exposed, &ports));
     }
     ports
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_exposes_only_ports_that_there_are() {
+        let config = r#"{"config": {"ExposedPorts": {"0": {}, "80/tcp": {}, "65536/udp": {}}}}"#;
+        let ports: Vec<u32> =
+            exposed(config, &[], &[]).iter().map(|port| port.target_port).collect();
+        assert_eq!(ports, [80]);
+    }
 }

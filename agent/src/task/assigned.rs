@@ -50,6 +50,11 @@ impl Assigned {
         &self.networks
     }
 
+    /// Where the other nodes say that they are, each as `HOST:PORT`.
+    pub(crate) fn peer_addresses(&self) -> impl Iterator<Item = &str> {
+        self.peers.values().map(|peer| peer.address.as_str())
+    }
+
     pub(crate) fn take(&mut self, assignments: Assignments) {
         if assignments.full {
             *self = Self::default();

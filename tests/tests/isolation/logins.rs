@@ -105,4 +105,12 @@ fn archives_of_images_and_containers_are_their_makers_alone() {
         lab.agent.must(&[command, "-o", &archive, of]);
         assert_eq!(fs::metadata(archive).unwrap().permissions().mode() & 0o777, 0o600, "{command}");
     }
+    let context = tempfile::tempdir().unwrap();
+    fs::write(context.path().join("Dockerfile"), "FROM scratch\nCOPY Dockerfile /\n").unwrap();
+    for kind in ["tar", "oci"] {
+        let archive = lab.on_host(kind);
+        let output = format!("type={kind},dest={archive}");
+        lab.agent.must(&["build", "-o", &output, context.path().to_str().unwrap()]);
+        assert_eq!(fs::metadata(archive).unwrap().permissions().mode() & 0o777, 0o600, "{kind}");
+    }
 }

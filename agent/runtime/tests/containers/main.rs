@@ -369,7 +369,10 @@ fn what_tells_of_the_host_is_hidden(fixture: &Fixture) {
     let kept = [
         "/proc/interrupts",
         "/proc/keys",
+        "/proc/pagetypeinfo",
+        "/proc/slabinfo",
         "/proc/timer_list",
+        "/proc/vmallocinfo",
         "/sys/devices/virtual/powercap",
         "/sys/devices/system/cpu/cpu0/thermal_throttle",
         "/sys/firmware",

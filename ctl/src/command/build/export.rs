@@ -125,7 +125,7 @@ impl Sink {
                 )
             }
             Target::Stdout => Self::Stdout,
-            Target::File(path) => Self::File(Unfinished::new(path)?),
+            Target::File(path) => Self::File(Unfinished::discreet(path)?),
             Target::Folder(folder) => Self::folder(folder)?,
         })
     }

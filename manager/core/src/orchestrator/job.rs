@@ -297,7 +297,8 @@ impl Run<'_> {
             .copied()
             .collect();
         let spec = (&self.spec, self.service.spec_version);
-        let mut task = making::task(self.service, spec, (slot, &of_run), context);
+        let place = (slot, files::predecessors(&of_run, self.service.spec_version));
+        let mut task = making::task(self.service, spec, place, context);
         task.only_node = node;
         task.failures = failures;
         if let Some(until) = not_before {

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use shoal_proto::TaskId;
 use shoal_proto::v1::{TaskSpec, TaskState, TaskStatus};
 
-use super::files;
 use crate::context::Context;
-use crate::store::{Meta, Service, Slot, Task};
+use crate::store::{Meta, Predecessor, Service, Slot, Task};
 
-/// To run at once, as one of the service's spec of that version, after the tasks that the slot has had,
-/// the oldest first.
+/// To run at once, as one of the service's spec of that version, with the files of its predecessors in the slot.
 pub(super) fn task(
     service: &Service,
     (spec, spec_version): (&Arc<TaskSpec>, u64),
-    (slot, earlier): (Slot, &[&Arc<Task>]),
+    (slot, predecessors): (Slot, Vec<Predecessor>),
     context: &mut Context<'_>,
 ) -> Task {
     Task {
@@ -43,7 +41,7 @@ pub(super) fn task(
         only_node: None,
         job_iteration: service.job.iteration,
         moving: false,
-        predecessors: files::predecessors(earlier, spec_version),
+        predecessors,
         spent: false,
         dormant: false,
         companions: Vec::new(),

@@ -491,9 +491,8 @@ impl SlotPass<'_> {
         if let Some(last) = last {
             stop(last, TaskState::Shutdown, String::new, context, changes);
         }
-        let place = (self.slot, self.tasks);
+        let place = (self.slot, self.predecessors(spec_version));
         let mut task = making::task(self.pass.service, (spec, spec_version), place, context);
-        task.predecessors = self.predecessors(spec_version);
         task.only_node = self.node;
         task.failures = failures;
         if let Some(until) = not_before {
