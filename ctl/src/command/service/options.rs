@@ -132,7 +132,7 @@ impl Options {
         self.count(spec)?;
         spec.labels.extend(pairs::<Vec<_>>(&self.label));
         let published: Vec<_> = self.publish.iter().flat_map(|published| &published.0).collect();
-        spec.ports.retain(|old| !published.iter().any(|new| port::same_target(old, new)));
+        spec.ports.retain(|old| !published.iter().any(|new| port::replaces(new, old)));
         spec.ports.extend(published.into_iter().cloned());
         match self.endpoint_mode {
             Some(Endpoint::Vip) => spec.set_endpoint_mode(EndpointMode::Vip),

@@ -16,7 +16,7 @@ use crate::output;
 /// Change a service, and wait until its tasks are as asked for.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "What is named again replaces what was there: a variable of the same name, a mount at the same place,\na published port of the same port of the container. Docker's spellings with -add, such as --env-add,\nmean the same. Without an option, an update that was paused goes on.\n\nExamples:\n  ctl service update --image web:1.1 web\n  ctl service update --update-parallelism 2 --update-failure-action rollback --image web:1.2 web\n  ctl service update -e LEVEL=debug --env-rm TRACE --publish-rm 80 web\n  ctl service update --force web\n  ctl service update --rollback web"
+    after_help = "What is named again replaces what was there: a variable of the same name, a mount at the same place,\na published port of the same number. Docker's spellings with -add, such as --env-add,\nmean the same. Without an option, an update that was paused goes on.\n\nExamples:\n  ctl service update --image web:1.1 web\n  ctl service update --update-parallelism 2 --update-failure-action rollback --image web:1.2 web\n  ctl service update -e LEVEL=debug --env-rm TRACE --publish-rm 80 web\n  ctl service update --force web\n  ctl service update --rollback web"
 )]
 pub(crate) struct Update {
     /// The service

@@ -93,8 +93,17 @@ pub(in crate::command) fn published(port: &PortSpec) -> String {
 }
 
 /// The same port of the container.
-pub(super) fn same_target(one: &PortSpec, other: &PortSpec) -> bool {
+fn same_target(one: &PortSpec, other: &PortSpec) -> bool {
     (one.target_port, one.protocol) == (other.target_port, other.protocol)
+}
+
+/// Whether one is published in the other's place: at its port of the nodes, or for its port of the container where either
+/// leaves the number open. Else there are both, as in Docker.
+pub(super) fn replaces(new: &PortSpec, old: &PortSpec) -> bool {
+    match (new.published_port, old.published_port) {
+        (0, _) | (_, 0) => same_target(new, old),
+        _ => new.meets(old),
+    }
 }
 
 /// A port of the container, as it is named to be published no more: `80`, `53/udp`, or what
@@ -125,6 +134,20 @@ impl std::fmt::Display for Target {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_port_that_is_added_takes_the_place_of_one_with_its_number() {
+        let port = |text| parse(text).unwrap().0.remove(0);
+        for (new, old, is_replaced) in [
+            ("8090:80", "8080:80", false),
+            ("8080:81", "8080:80", true),
+            ("8080:80/udp", "8080:80", false),
+            ("8080:80", "80", true),
+            ("81", "80", false),
+        ] {
+            assert_eq!(replaces(&port(new), &port(old)), is_replaced, "{new} and {old}");
+        }
+    }
 
     #[test]
     fn both_forms_are_read() {
