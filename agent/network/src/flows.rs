@@ -5,8 +5,8 @@
 //! that it is over (RFC 9293, section 3.10.7.1) and does not wait in vain.
 //!
 //! A flow that has left by a port which is published later is forgotten too: it would get what clients send there. So is
-//! one of a server that has sent from its port before that led to it. And what a container has begun with other hosts ends
-//! with it: who keeps answering would reach that port of the next one with its address.
+//! one of a server that has sent from its port before that led to it. And all flows of a container here end
+//! with it: who keeps sending would reach that port of the next one with its address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -220,8 +220,11 @@ impl Flows {
         state.given_up.retain(|container| places.silent.contains(container));
         state.gone.retain(|subnet| !places.subnets.contains(subnet));
         let before = std::mem::replace(&mut state.places, places);
-        let lost = state.places.lost_since(&before);
+        let mut lost = state.places.lost_since(&before);
         state.ended.extend(before.own.difference(&state.places.own).map(|(address, _)| *address));
+        if let Look::At(places) = &mut lost {
+            places.retain(|address| !state.ended.contains(address));
+        }
         if !lost.is_none() || !state.ended.is_empty() {
             state.gone.extend(before.subnets.difference(&state.places.subnets).copied());
             state.look.add(lost);
@@ -326,7 +329,7 @@ impl Flows {
     fn forget_ended(&self) -> io::Result<usize> {
         let _alone = self.shared.forgetting.lock().unwrap_or_else(PoisonError::into_inner);
         let ended = self.state().ended.clone();
-        let forgotten = forget_sent(&ended);
+        let forgotten = forget_all_of(&ended);
         // Also after a failure: later the addresses may have flows of others.
         self.state().ended.retain(|address| !ended.contains(address));
         forgotten
@@ -345,7 +348,7 @@ impl Flows {
                 _ if !has_some => {}
                 Look::All => count += self.forget_of(&conntrack, family, None)?,
                 Look::At(places) => {
-                    for which in readings(family, places, Which::LedTo) {
+                    for which in readings(family, places, &[Which::LedTo]) {
                         count += self.forget_of(&conntrack, family, which)?;
                     }
                 }
@@ -373,29 +376,33 @@ impl Flows {
     }
 }
 
-/// How the table is read for the flows of these addresses; none: all of it.
+/// How the table is read for the flows of these addresses, at each of some ends; none: all of it.
 fn readings(
     family: Family,
     addresses: &BTreeSet<IpAddr>,
-    which: fn(Ipv4Addr) -> Which,
+    ends: &[fn(Ipv4Addr) -> Which],
 ) -> Vec<Option<Which>> {
     let own = addresses.iter().filter(|address| family.has(**address));
     let each = own.map(|address| match address {
-        IpAddr::V4(four) => Some(Some(which(*four))),
+        IpAddr::V4(four) => Some(*four),
         IpAddr::V6(_) => None,
     });
-    let each: Option<Vec<_>> = each.collect();
-    each.filter(|each| each.len() <= MOST).unwrap_or_else(|| vec![None])
+    match each.collect::<Option<Vec<_>>>().filter(|each| each.len() <= MOST) {
+        Some(each) => {
+            ends.iter().flat_map(|end| each.iter().map(|address| Some(end(*address)))).collect()
+        }
+        None => vec![None],
+    }
 }
 
-/// Forgets the flows that have left the node from these addresses; how many there were.
-fn forget_sent(ended: &BTreeSet<IpAddr>) -> io::Result<usize> {
+/// Forgets the flows from and to these addresses; how many there were.
+fn forget_all_of(ended: &BTreeSet<IpAddr>) -> io::Result<usize> {
     let conntrack = Conntrack::open()?;
     let mut found = Vec::new();
     for family in [Family::V4, Family::V6] {
-        for which in readings(family, ended, Which::From) {
+        for which in readings(family, ended, &[Which::From, Which::LedTo]) {
             conntrack.each(family, which, |flow, name| {
-                if flow.left_by.is_some() && ended.contains(&flow.from) {
+                if ended.contains(&flow.from) || ended.contains(&flow.to) {
                     found.push((family, name.to_vec()));
                 }
             })?;

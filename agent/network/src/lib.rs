@@ -5,6 +5,8 @@
 //! the subnet; the kernel routes every packet between containers. What should be is one value,
 //! [`Desired`]; rules and zones are computed from it as data and put in force whole.
 
+mod antispoof;
+mod bpf;
 mod coexist;
 mod conntrack;
 mod crowd;

@@ -93,7 +93,7 @@ pub(crate) fn device_of(address: Ipv4Addr) -> Result<Option<String>, NetworkErro
     Ok(own.next().map(|one| one.interface_name))
 }
 
-fn errno(error: &rtnetlink::Error) -> Option<i32> {
+pub(crate) fn errno(error: &rtnetlink::Error) -> Option<i32> {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.code.map(|code| -code.get()),
         _ => None,

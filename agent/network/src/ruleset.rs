@@ -14,7 +14,7 @@ use crate::overlay;
 use crate::view::{Device, Family, Others, Range, View};
 use balance::Balance;
 use chains::{
-    ARRIVING, BETWEEN_NODES, CHAINS, FROM_NODES, FROM_NODES_V6, IDLE_PORTS, NEIGHBOURS, NO_IPV6,
+    ARRIVING, BETWEEN_NODES, CHAINS, FROM_HOSTS, FROM_NODES, IDLE_PORTS, NEIGHBOURS, NO_IPV6,
     NOT_FOR_THE_HOST, NOT_HEARD, NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM,
     STRANGE_ERRORS, STRANGERS, TOLD_APART, UNSPECIFIED, WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS,
     WRAPPED_BY_PROGRAMS, WRAPPED_IN, WRAPPED_OUT,
@@ -239,7 +239,7 @@ fn table(names: &Names, view: &View) -> Table {
     let mut homes = Vec::new();
     let mut chains = CHAINS.to_owned() + IDLE_PORTS + ARRIVING;
     let (mut from_nodes, mut between_nodes, mut wrapped_by_others) = ("", "", "");
-    let (mut told_apart, mut wrapped_in, mut wrapped_out) = ("", "", "");
+    let (mut told_apart, mut wrapped_in, mut wrapped_out, mut from_hosts) = ("", "", "", "");
     let wrapped_here = match family {
         Family::V4 => WRAPPED_BY_CONTAINERS,
         Family::V6 => "",
@@ -257,17 +257,12 @@ fn table(names: &Names, view: &View) -> Table {
         if family == Family::V4 {
             chains.push_str(OVERLAY_V4);
             between_nodes = if others.are_heard { BETWEEN_NODES } else { NOT_HEARD };
-            wrapped_by_others = WRAPPED_BY_OTHERS;
+            (wrapped_by_others, from_hosts) = (WRAPPED_BY_OTHERS, FROM_HOSTS);
             (wrapped_in, wrapped_out) = (WRAPPED_IN, WRAPPED_OUT);
         }
         told_apart = TOLD_APART;
-        from_nodes = match family {
-            Family::V4 => FROM_NODES,
-            Family::V6 => {
-                text.push_str(targets.place);
-                FROM_NODES_V6
-            }
-        };
+        from_nodes = FROM_NODES;
+        text.push_str(targets.place);
         own_address = others.own.to_string();
     }
     let (neighbours, no_address) = match family {
@@ -279,6 +274,7 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("    WRAPPED_BY_CONTAINERS\n", wrapped_here)
         .replace("    WRAPPED_BY_OTHERS\n", wrapped_by_others)
         .replace("    STRANGE_ERRORS\n", STRANGE_ERRORS)
+        .replace("    FROM_HOSTS\n", from_hosts)
         .replace("    FROM_NODES\n", from_nodes)
         .replace("    NOT_FOR_THE_HOST\n", view.others.as_ref().map_or("", |_| NOT_FOR_THE_HOST))
         .replace("    TOLD_APART\n", told_apart)

@@ -13,7 +13,7 @@ use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBu
 
 use crate::error::NetworkError;
 use crate::link::{add_address, add_route, connect, index};
-use crate::sysctl;
+use crate::{antispoof, sysctl};
 
 /// The host's address on the link to each container. IPv6 has no way to answer for a whole subnet.
 const ROUTER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
@@ -62,12 +62,15 @@ pub(crate) async fn add_veth(
     let what = format!("make interface {}", interface.outer);
     handle.link().add(pair).execute().await.map_err(NetworkError::netlink(what))?;
     let device = index(&interface.outer)?;
+    // The other end is not up yet.
+    let second = interface.second.map(|second| second.addr());
+    antispoof::allow_only(handle, device, interface.address, second).await?;
     sysctl::set_up_veth(&interface.outer)?;
     lead_to(handle, device, interface.address.into()).await?;
-    let Some(second) = interface.second else { return Ok(()) };
+    let Some(second) = second else { return Ok(()) };
     sysctl::enable_ipv6(&interface.outer)?;
     add_address(handle, device, IpNet::V6(Ipv6Net::new_assert(ROUTER, 64))).await?;
-    lead_to(handle, device, second.addr().into()).await
+    lead_to(handle, device, second.into()).await
 }
 
 /// The host's route to a container's address.

@@ -40,8 +40,9 @@ pub(crate) struct View {
     /// Ports of the node that are open and lead nowhere; with no address: at all that the family has.
     pub(crate) refused: BTreeSet<OwnPort>,
     pub(crate) source_ports: SourcePorts,
-    /// Of IPv6: the ports of containers here that published ones lead to. By other nodes nothing else is reached from other
-    /// networks. Their rules can't see to that: on Linux 6.1 a container has its packet's checksum put on the address.
+    /// The ports of containers here that published ones lead to. By other nodes nothing else is reached from other
+    /// networks. Their rules can't see to that: a container can have its packet's checksum put on the address or the port after
+    /// them, and they keep flows whose container here has ended.
     pub(crate) targets: BTreeSet<(IpAddr, Protocol, u16)>,
 }
 
@@ -247,10 +248,7 @@ impl View {
             (*protocol, *port, at.filter(|address| !address.is_unspecified()))
         });
         let (networks, refused) = (ranges.collect(), refused.collect());
-        let targets = match family {
-            Family::V6 if others.is_some() => targets(desired, address),
-            Family::V4 | Family::V6 => BTreeSet::new(),
-        };
+        let targets = others.as_ref().map(|_| targets(desired, address)).unwrap_or_default();
         let source_ports = SourcePorts::of(desired, &balanced, &host.reserved);
         Self {
             family,

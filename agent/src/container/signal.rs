@@ -20,10 +20,14 @@ pub(crate) fn parse(text: &str) -> Option<i32> {
     };
     let (first, last) = REAL_TIME;
     if let Some(rest) = short.strip_prefix("RTMIN") {
-        return offset(rest).map(|n| first + n).filter(|n| (first..=last).contains(n));
+        return offset(rest)
+            .and_then(|n| first.checked_add(n))
+            .filter(|n| (first..=last).contains(n));
     }
     if let Some(rest) = short.strip_prefix("RTMAX") {
-        return offset(rest).map(|n| last + n).filter(|n| (first..=last).contains(n));
+        return offset(rest)
+            .and_then(|n| last.checked_add(n))
+            .filter(|n| (first..=last).contains(n));
     }
     Signal::from_str(&format!("SIG{short}")).ok().map(|signal| signal as i32)
 }
@@ -39,7 +43,7 @@ mod tests {
         {
             assert_eq!(parse(text), Some(number), "{text}");
         }
-        for text in ["SIGNOTHING", "0", "65", "RTMIN+99", ""] {
+        for text in ["SIGNOTHING", "0", "65", "RTMIN+99", "RTMIN+2147483647", ""] {
             assert_eq!(parse(text), None, "{text}");
         }
     }

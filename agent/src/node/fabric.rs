@@ -9,7 +9,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use ipnet::{IpNet, Ipv4Net};
 use shoal_network::{ApplyReport, Desired, Engine, Network, NetworkError};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 /// Its name for people and in DNS.
 const NAME: &str = "bridge";
@@ -33,6 +33,8 @@ pub(crate) struct Fabric {
     engine: Engine,
     network: Network,
     parts: Mutex<Parts>,
+    /// Both parts are known.
+    is_whole: watch::Sender<bool>,
     /// The subnets of the cluster's networks that this node is on.
     subnets: Arc<RwLock<Vec<IpNet>>>,
 }
@@ -45,6 +47,8 @@ struct Parts {
     /// Once there, the node's own network stays until the agent ends: making its rules anew for the
     /// next container takes tens of milliseconds.
     has_local: bool,
+    /// The kernel has taken both as they are.
+    is_in_force: bool,
 }
 
 impl Fabric {
@@ -83,7 +87,8 @@ impl Fabric {
             subnet6: None,
             pairs: Default::default(),
         };
-        Ok(Self { engine, network, parts: Mutex::default(), subnets: Arc::default() })
+        let (parts, is_whole, subnets) = Default::default();
+        Ok(Self { engine, network, parts, is_whole, subnets })
     }
 
     /// The node's own network.
@@ -118,17 +123,35 @@ impl Fabric {
         });
         *self.subnets.write().unwrap_or_else(PoisonError::into_inner) = subnets.collect();
         parts.cluster = cluster;
-        self.apply(&parts).await
+        self.apply(&mut parts).await
     }
 
-    pub(crate) async fn set_local(&self, local: Local) -> Result<ApplyReport, NetworkError> {
+    /// `local` is asked when it is this one's turn: what was seen earlier would undo what has come since.
+    pub(crate) async fn set_local(
+        &self,
+        local: impl FnOnce() -> Local,
+    ) -> Result<ApplyReport, NetworkError> {
         let mut parts = self.parts.lock().await;
+        let local = local();
         parts.has_local |= !local.containers.is_empty();
         parts.local = Some(local);
-        self.apply(&parts).await
+        let applied = self.apply(&mut parts).await;
+        self.is_whole.send_replace(true);
+        applied
     }
 
-    async fn apply(&self, parts: &Parts) -> Result<ApplyReport, NetworkError> {
+    /// Returns when the rules are in force: without them a container that gets an interface reaches everything.
+    pub(crate) async fn require(&self) -> Result<(), NetworkError> {
+        // The sender is in `self`.
+        let _ = self.is_whole.subscribe().wait_for(|is_whole| *is_whole).await;
+        let mut parts = self.parts.lock().await;
+        if !parts.is_in_force {
+            self.apply(&mut parts).await?;
+        }
+        Ok(())
+    }
+
+    async fn apply(&self, parts: &mut Parts) -> Result<ApplyReport, NetworkError> {
         // All that the agent before this one has left goes on until the whole is known: a part alone would take the
         // other's names and ways away for a moment.
         let Some(local) = &parts.local else { return Ok(ApplyReport::default()) };
@@ -138,6 +161,9 @@ impl Fabric {
             desired.containers.extend(local.containers.iter().cloned());
             desired.services.extend(local.services.iter().cloned());
         }
-        self.engine.apply(&desired).await
+        parts.is_in_force = false;
+        let report = self.engine.apply(&desired).await?;
+        parts.is_in_force = true;
+        Ok(report)
     }
 }

@@ -128,6 +128,17 @@ impl Singles {
 
     /// The same for one that is to get an interface: without the rules it would reach everything.
     pub(super) async fn require_network(&self) -> Result<(), SingleError> {
+        let report = self.node().fabric.set_local(|| self.local()).await.map_err(|error| {
+            SingleError::Failed(format!("the node's network is not as it should be: {error}"))
+        })?;
+        for error in report.ports {
+            tracing::warn!(%error, "a published port");
+        }
+        Ok(())
+    }
+
+    /// The network of all that run, and of the commands of builds.
+    fn local(&self) -> Local {
         let mut local = Local::default();
         for single in self.all() {
             let record = single.record();
@@ -183,13 +194,7 @@ impl Singles {
                 }],
             });
         }
-        let report = self.node().fabric.set_local(local).await.map_err(|error| {
-            SingleError::Failed(format!("the node's network is not as it should be: {error}"))
-        })?;
-        for error in report.ports {
-            tracing::warn!(%error, "a published port");
-        }
-        Ok(())
+        local
     }
 }
 

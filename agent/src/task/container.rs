@@ -156,6 +156,10 @@ pub(super) async fn start(
         None => None,
     };
     let interfaces = interfaces(task, networks, mtu)?;
+    // It may have got ready long ago, and under another agent.
+    if !interfaces.is_empty() {
+        node.fabric.require().await.map_err(rejected)?;
+    }
     let mut spec = container_spec(task);
     // One that goes on with the files of an attempt before it is no new container.
     let is_new = node.images.snapshot(&task.id).await.map_err(rejected)?.is_none();

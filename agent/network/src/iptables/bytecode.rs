@@ -1,17 +1,9 @@
-//! What iptables has no match for, as classic BPF for its `bpf` match (the kernel's Documentation/networking/filter.rst).
+//! What iptables has no match for, as classic BPF for its `bpf` match.
 
+use crate::bpf::{
+    self, IS, IS_X, LOAD_BYTE, LOAD_HEADER_LENGTH, LOAD_WORD, LOAD_WORD_BEHIND, MOVE_TO_X,
+};
 use crate::view::Family;
-
-const LOAD_WORD: u16 = 0x20;
-const LOAD_BYTE: u16 = 0x30;
-/// From where X says.
-const LOAD_WORD_BEHIND: u16 = 0x40;
-/// Into X: the length of the IPv4 header.
-const LOAD_HEADER_LENGTH: u16 = 0xb1;
-const MOVE_TO_X: u16 = 0x07;
-const IS_X: u16 = 0x1d;
-const IS: u16 = 0x15;
-const RETURN: u16 = 0x06;
 
 const ICMP_HEADER: u32 = 8;
 const IPV6_HEADER: u32 = 40;
@@ -20,7 +12,7 @@ const ICMPV6: u32 = 58;
 /// Matches an ICMP error whose sender is whom the packet in it was for (RFC 792; RFC 4443, section 3).
 pub(super) fn is_own_error(family: Family) -> String {
     let is_sender = |at| [(MOVE_TO_X, 0), (LOAD_WORD, at), (IS_X, 0)];
-    let mut program: Vec<(u16, u32)> = Vec::new();
+    let mut program: Vec<bpf::Step> = Vec::new();
     match family {
         Family::V4 => {
             let (source, destination) = (12, 16);
@@ -37,12 +29,8 @@ pub(super) fn is_own_error(family: Family) -> String {
             }
         }
     }
-    program.extend([(RETURN, 1), (RETURN, 0)]);
-    let last = program.len() - 1;
-    let text = program.iter().enumerate().map(|(at, &(operation, argument))| {
-        // Each comparison that fails leads to the last.
-        let if_false = if [IS, IS_X].contains(&operation) { last - at - 1 } else { 0 };
-        format!("{operation} 0 {if_false} {argument}")
-    });
+    let program = bpf::any_of(&[program], 1, 0);
+    let text =
+        program.iter().map(|one| format!("{} 0 {} {}", one.operation, one.if_false, one.argument));
     format!("{},{}", program.len(), text.collect::<Vec<_>>().join(","))
 }

@@ -307,22 +307,8 @@ impl Writer<'_> {
             self.add(Table::Filter, "NETWORKS", format!("-s {address} -j DROP"));
             self.add(Table::Filter, "NETWORKS", format!("-d {address} -j DROP"));
         }
-        if self.view.others.is_some() && self.view.family == Family::V6 {
-            // What another node has let pass, as far as it can be meant so.
-            let from = format!("-i {device} ! -o {anchor}");
-            self.each(Table::Filter, "NETWORKS", |Range { subnet, .. }| {
-                format!("-s {subnet} -d {subnet} {from} -j ACCEPT")
-            });
-            for (at, protocol, port) in &self.view.targets {
-                let to = format!("-d {at} -i {device} -p {protocol} -m {protocol} --dport {port}");
-                self.add(Table::Filter, "NETWORKS", format!("{to} -j ACCEPT"));
-            }
-            self.add(Table::Filter, "NETWORKS", format!("{from} -j DROP"));
-        } else if self.view.others.is_some() {
-            // What another node has let pass.
-            self.each(Table::Filter, "NETWORKS", |Range { subnet, .. }| {
-                format!("-d {subnet} -i {device} ! -o {anchor} -j ACCEPT")
-            });
+        if let Some(others) = &self.view.others {
+            self.passed_by(others);
         }
         let reset = format!("-o {anchor} -p tcp -j REJECT --reject-with tcp-reset");
         self.add(Table::Filter, "NETWORKS", reset);
@@ -342,6 +328,26 @@ impl Writer<'_> {
             self.add(Table::Filter, "NETWORKS", format!("-p {protocol} -j ACCEPT"));
         }
         self.add(Table::Filter, "NETWORKS", "-j DROP".to_owned());
+    }
+
+    /// What another node may have let pass: what is of one network, what its own programs send, and what a published port
+    /// leads to.
+    fn passed_by(&mut self, others: &Others) {
+        let (device, anchor) = (self.names.overlay(), self.names.anchor());
+        let passed = self.chains.named("PASSED");
+        self.add(Table::Filter, "NETWORKS", format!("-i {device} ! -o {anchor} -j {passed}"));
+        self.each(Table::Filter, "PASSED", |Range { subnet, .. }| {
+            format!("-s {subnet} -d {subnet} -j ACCEPT")
+        });
+        let view = self.view;
+        for (at, protocol, port) in &view.targets {
+            let rule = format!("-d {at} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");
+            self.add(Table::Filter, "PASSED", rule);
+        }
+        for (peer, _) in others.marks.iter().filter(|_| view.family == Family::V4) {
+            self.add(Table::Filter, "PASSED", format!("-s {peer} -j ACCEPT"));
+        }
+        self.add(Table::Filter, "PASSED", "-j DROP".to_owned());
     }
 
     /// Nothing passes between devices that forwarded nothing before there were containers, but what stays on a bridge:
@@ -534,8 +540,7 @@ impl Writer<'_> {
     }
 
     /// A node that asks this one for what runs there itself would take the reply as its own: it sees
-    /// this one as its caller. Gateways are each node's: one that calls a service's address, which is
-    /// routed to them, is seen by its own.
+    /// this one as its caller. Of its addresses others know one: its programs are seen by that.
     fn by_a_detour(&mut self, others: &Others) {
         let mut nodes = BTreeMap::new();
         for (address, node) in &others.homes {
@@ -546,11 +551,8 @@ impl Writer<'_> {
         for (node, chain) in nodes {
             self.add(Table::Nat, "POSTROUTING", format!("-s {node} -o {device} -j {chain}"));
         }
-        for network in &self.view.networks {
-            let gateway = network.gateway;
-            let to = format!("-j SNAT --to-source {}", others.own);
-            self.add(Table::Nat, "POSTROUTING", format!("-s {gateway} -o {device} {to}"));
-        }
+        let own = format!("-m addrtype --src-type LOCAL -j SNAT --to-source {}", others.own);
+        self.add(Table::Nat, "POSTROUTING", format!("-o {device} {own}"));
     }
 }
 

@@ -86,6 +86,7 @@ pub(super) const CHAINS: &str = r#"
     ct state related accept
     FAMILY saddr @crowding drop
     FAMILY daddr @crowding drop
+    FROM_HOSTS
     FROM_NODES
     oifname "ANCHOR" meta l4proto tcp reject with tcp reset
     oifname "ANCHOR" reject with UNREACHABLE
@@ -127,13 +128,13 @@ pub(super) const TOLD_APART: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr
 pub(super) const SENT_BY_A_PROGRAM: &str = "meta skuid != 4294967295";
 
 /// What is sent between nodes is IPv4, whatever it holds. A node that asks this one for what runs there
-/// itself would take the reply as its own: it sees this one as its caller. Gateways are each node's: one
-/// that calls a service's address, which is routed to them, is seen by its own. A node that tries the way is
+/// itself would take the reply as its own: it sees this one as its caller. Of its addresses others know one:
+/// its programs are seen by that, also where a service's address has led them to a gateway's. A node that tries the way is
 /// answered by the same.
 pub(super) const OVERLAY_V4: &str = r#"  chain by_a_detour {
     type nat hook postrouting priority srcnat; policy accept;
     oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @at_home snat FAMILY to OWN_ADDRESS
-    oifname "OVERLAY_DEVICE" FAMILY saddr @gateways snat FAMILY to OWN_ADDRESS
+    oifname "OVERLAY_DEVICE" fib saddr type local snat FAMILY to OWN_ADDRESS
   }
   chain answer_back {
     type route hook output priority mangle; policy accept;
@@ -177,16 +178,15 @@ pub(super) const WRAPPED_BY_OTHERS: &str =
 /// Nodes try the way by echoes, and by connections that may be refused.
 pub(super) const NOT_FOR_THE_HOST: &str = "    iifname \"OVERLAY_DEVICE\" meta l4proto != { icmp, icmpv6 } ct state != { established, related } goto refuse\n";
 
-/// What another node has let pass to containers. This one is not its router to anywhere else.
-pub(super) const FROM_NODES: &str =
-    "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY daddr @subnets accept
-    iifname \"OVERLAY_DEVICE\" FAMILY daddr != @subnets drop\n";
-
-/// The same, as far as it can be meant so.
-pub(super) const FROM_NODES_V6: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "ANCHOR" FAMILY saddr . FAMILY daddr @same_network accept
+/// What another node may have let pass: what is of one network, and what a published port leads to. This one is not its
+/// router to anywhere else.
+pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "ANCHOR" FAMILY saddr . FAMILY daddr @same_network accept
     iifname "OVERLAY_DEVICE" FAMILY daddr . meta l4proto . th dport @targets accept
     iifname "OVERLAY_DEVICE" oifname != "ANCHOR" drop
 "#;
+
+/// Their own programs reach all containers, by IPv4.
+pub(super) const FROM_HOSTS: &str = "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY saddr @peers FAMILY daddr @subnets accept\n";
 
 /// IPv6 asks with multicast packets from the containers' own addresses who has one (RFC 4861). There is
 /// nothing else on the link to a container: by that address it would pass as nobody's.

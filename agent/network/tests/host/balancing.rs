@@ -137,6 +137,8 @@ async fn place(engine: &Engine, namespace: &Path, own: &[Ipv4Addr]) {
     let way = run("ip", &["-o", "route", "get", &own[0].to_string()]);
     let mut words = way.split_whitespace().skip_while(|word| *word != "dev");
     let device = words.nth(1).unwrap();
+    // A container sends from one address alone.
+    run("tc", &["qdisc", "delete", "dev", device, "ingress"]);
     for address in &own[1..] {
         let address = format!("{address}/32");
         run("ip", &["route", "add", &address, "dev", device, "scope", "link"]);

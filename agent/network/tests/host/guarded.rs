@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
 
-use shoal_network::{Attachment, Container, Desired, Engine, FirewallKind, Network, Overlay, Peer};
+use shoal_network::{
+    Attachment, Container, Desired, Engine, FirewallKind, Network, Overlay, Peer, PortMode,
+    Protocol, PublishedPort, Service, hardware_address,
+};
 
 use crate::lab::{self, FIREWALLS, attach, idle, neighbour, network, reaches, run, until};
 
@@ -128,6 +131,55 @@ pub(crate) fn who_has_the_overlays_port_reads_nothing() {
                 rules.contains("@peers accept") || rules.contains("NODES -s 192.0.2.2")
             };
             until(&format!("{kind}: other nodes are heard"), rules, is_heard).await;
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// A datagram to the container as another node wraps it (RFC 7348).
+fn wrapped(from: Ipv4Addr, port: u16) -> Vec<u8> {
+    let [own, peer] = [1, 2].map(|last| hardware_address(Ipv4Addr::new(192, 0, 2, last)));
+    let datagram = [[0, 1], port.to_be_bytes(), [0, 8], [0, 0]].concat();
+    let packet = lab::packet(from, ADDRESS, [0, 0], &datagram);
+    [&[8, 0, 0, 0, 0, 9, 0x49, 0][..], &own, &peer, &[8, 0], &packet].concat()
+}
+
+pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
+    let other = neighbour("up0", "192.0.2");
+    let (own, peer) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
+    let (neighbour, stranger) = (Ipv4Addr::new(10, 64, 0, 77), Ipv4Addr::new(10, 99, 0, 7));
+    let peers = [(peer, Peer { port: 2377, is_silent: false })].into();
+    let overlay = Overlay { own, peers, routes: [(neighbour, peer)].into() };
+    let port = PublishedPort {
+        protocol: Protocol::Udp,
+        target: 53,
+        published: 5300,
+        host_ip: None,
+        mode: PortMode::Ingress,
+        proxy_protocol: false,
+    };
+    let name = "names".to_owned();
+    let service = Service { id: name.clone(), name, ports: vec![port], ..Service::default() };
+    let mut desired = Desired { overlay: Some(overlay), services: vec![service], ..desired() };
+    desired.containers[0].service = "names".to_owned();
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let (engine, container) = with_container(kind, dir.path()).await;
+            engine.apply(&desired).await.unwrap();
+            let open =
+                |port| lab::on(&container, move || UdpSocket::bind((ADDRESS, port)).unwrap());
+            let (published, private) = (open(53), open(5432));
+            let node = lab::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            for (from, port) in [(stranger, 5432), (stranger, 53)] {
+                node.send_to(&wrapped(from, port), (own, 2377)).unwrap();
+            }
+            assert_eq!(lab::receive(&published).unwrap().1.ip(), stranger, "{kind}");
+            for from in [neighbour, peer] {
+                node.send_to(&wrapped(from, 5432), (own, 2377)).unwrap();
+                assert_eq!(lab::receive(&private).unwrap().1.ip(), from, "{kind}");
+            }
+            engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });
     }

@@ -94,6 +94,16 @@ pub(crate) fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     }
 }
 
+/// A packet of UDP (RFC 791); `place` has the flags and the offset of a fragment.
+pub(crate) fn packet(from: Ipv4Addr, to: Ipv4Addr, place: [u8; 2], data: &[u8]) -> Vec<u8> {
+    let head = [0x45, 0, 0, 20 + data.len() as u8, 0, 7, place[0], place[1], 64, 17, 0, 0];
+    let mut header = [&head[..], &from.octets(), &to.octets()].concat();
+    let words = header.as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word)));
+    let sum: u32 = words.sum();
+    header[10..12].copy_from_slice(&(!((sum + (sum >> 16)) as u16)).to_be_bytes());
+    [&header, data].concat()
+}
+
 /// One where nothing runs.
 pub(crate) fn idle() -> PathBuf {
     namespace(|| {

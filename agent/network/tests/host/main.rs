@@ -6,6 +6,7 @@
 mod balancing;
 mod crowded;
 mod flooded;
+mod forged;
 mod guarded;
 mod lab;
 mod published;
@@ -16,7 +17,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 18] = [
+const TESTS: [(&str, fn()); 21] = [
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
@@ -28,6 +29,18 @@ const TESTS: [(&str, fn()); 18] = [
     (
         "flooded::who_asks_without_end_keeps_nobody_waiting",
         flooded::who_asks_without_end_keeps_nobody_waiting,
+    ),
+    (
+        "forged::nothing_under_another_address_gets_to_the_hosts_protocols",
+        forged::nothing_under_another_address_gets_to_the_hosts_protocols,
+    ),
+    (
+        "guarded::other_nodes_let_in_no_more_than_is_meant",
+        guarded::other_nodes_let_in_no_more_than_is_meant,
+    ),
+    (
+        "shadowed::no_flow_of_a_published_port_outlives_either_end",
+        shadowed::no_flow_of_a_published_port_outlives_either_end,
     ),
     ("guarded::no_neighbour_sends_as_a_container", guarded::no_neighbour_sends_as_a_container),
     (
@@ -89,7 +102,7 @@ fn lack() -> Option<String> {
         let mut help = Command::new(program);
         help.arg("--help").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
     };
-    ["ip", "nsenter", "nft", "iptables", "busybox"]
+    ["ip", "tc", "nsenter", "nft", "iptables", "busybox"]
         .into_iter()
         .find(|program| !is_there(program))
         .map(str::to_owned)

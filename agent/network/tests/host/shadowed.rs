@@ -128,6 +128,43 @@ pub(crate) fn nothing_is_answered_to_the_next_with_an_address() {
     });
 }
 
+pub(crate) fn no_flow_of_a_published_port_outlives_either_end() {
+    let outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    lab::block_on(async {
+        let engine = lab::engine(FIREWALLS[0], dir.path()).await;
+        let mut desired = publishing(&[7000]);
+        engine.apply(&desired).await.unwrap();
+        engine.settled();
+        let (server, first) = (idle(), idle());
+        attach(&engine, "one", &server, SERVER).await;
+        attach(&engine, "thief", &first, THIEF).await;
+        let (served, asking) = (socket(&server, 7000), socket(&first, 5432));
+        asking.send_to(&[], (NODE, 7000)).unwrap();
+        let client = lab::receive(&served).unwrap().1;
+        desired.containers[1].id = "next".to_owned();
+        engine.apply(&desired).await.unwrap();
+        served.send_to(&[], client).unwrap();
+        // Which the rules let pass on one network alone.
+        assert_eq!(lab::receive(&asking).unwrap().1.ip(), SERVER, "it is no answer any more");
+
+        // The server's client, when a container has that address which is an endpoint too, and publishes nothing.
+        let client = socket(&outside, 0);
+        client.send_to(b"first", (NODE, 7000)).unwrap();
+        lab::receive(&served).unwrap();
+        (desired.containers[0].id, desired.services[0].ports) = ("last".to_owned(), Vec::new());
+        engine.apply(&desired).await.unwrap();
+        client.send_to(b"client's", (NODE, 7000)).unwrap();
+        assert!(lab::reaches(&outside, "192.0.2.1"), "it has come by now");
+        asking.send_to(b"neighbour's", (SERVER, 7000)).unwrap();
+        assert_eq!(lab::receive(&served).unwrap().0, b"neighbour's");
+        for one in ["one", "thief"] {
+            engine.detach(one).await.unwrap();
+        }
+        engine.remove_all().await.unwrap();
+    });
+}
+
 /// Its port may become the nodes' when its checksum is made.
 pub(crate) fn nothing_wrapped_leaves_for_any_port() {
     let outside = neighbour("up0", "192.0.2");

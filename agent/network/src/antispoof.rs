@@ -1,0 +1,111 @@
+//! What a container may send at all: packets from its own addresses. A filter of traffic control (tc-bpf(8)) on the host's
+//! end of its link drops the rest before any protocol sees it. A firewall comes too late for that: before its rules the kernel
+//! joins fragments with those of whoever has the sender's address, and tells that one of errors in IPv6's options.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::Once;
+
+use futures_util::StreamExt;
+use nix::errno::Errno;
+use rtnetlink::packet_core::{
+    DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+};
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::tc::{
+    TcAttribute, TcBpfFlags, TcFilterBpf, TcFilterBpfOption, TcHandle, TcMessage, TcOption,
+};
+use rtnetlink::{Error, Handle};
+
+use crate::bpf::{self, AND, IS, Instruction, LOAD_BYTE, LOAD_HALF, LOAD_WORD};
+use crate::error::NetworkError;
+use crate::link;
+
+/// `TC_ACT_OK` and `TC_ACT_SHOT` of linux/pkt_cls.h. The first is 0: what ends before its sender's address passes, and no
+/// protocol takes it.
+const PASS: u32 = 0;
+const DROP: u32 = 2;
+/// `TCA_BPF_OPS_LEN` and `TCA_BPF_OPS`.
+const PROGRAM_LENGTH: u16 = 4;
+const PROGRAM: u16 = 5;
+/// `ETH_P_ALL`.
+const ALL_PROTOCOLS: u16 = 3;
+
+/// Places in a frame (RFC 894), and what they may have.
+const ETHER_TYPE: u32 = 12;
+const IPV4: u32 = 0x0800;
+const ARP: u32 = 0x0806;
+const IPV6: u32 = 0x86dd;
+const IPV4_SOURCE: u32 = 14 + 12;
+const ARP_SENDER: u32 = 14 + 14;
+const IPV6_NEXT_HEADER: u32 = 14 + 6;
+const IPV6_SOURCE: u32 = 14 + 8;
+const ICMPV6: u32 = 58;
+
+/// Lets nothing in by a device but what is from these addresses.
+///
+/// # Errors
+/// The kernel refuses. One that has no such filters is warned of: the firewall's rules still look at senders.
+pub(crate) async fn allow_only(
+    netlink: &Handle,
+    device: u32,
+    address: Ipv4Addr,
+    second: Option<Ipv6Addr>,
+) -> Result<(), NetworkError> {
+    static WARNED: Once = Once::new();
+    match add_filter(netlink, device.cast_signed(), &program(address, second)).await {
+        Err(error) if link::errno(&error) == Some(Errno::ENOENT as i32) => {
+            let words = "the kernel lacks sch_ingress or cls_bpf: containers with NET_RAW can reach other networks";
+            WARNED.call_once(|| tracing::warn!("{words}"));
+            Ok(())
+        }
+        added => added.map_err(NetworkError::netlink(format!("filter what {address} sends"))),
+    }
+}
+
+fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
+    let of_type =
+        |kind, steps: &[bpf::Step]| [&[(LOAD_HALF, ETHER_TYPE), (IS, kind)], steps].concat();
+    let mut cases = vec![
+        of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (IS, address.into())]),
+        of_type(ARP, &[(LOAD_WORD, ARP_SENDER), (IS, address.into())]),
+    ];
+    if let Some(second) = second {
+        let octets = second.octets();
+        let words = octets.as_chunks().0.iter().zip((IPV6_SOURCE..).step_by(4));
+        let own = words.flat_map(|(word, at)| [(LOAD_WORD, at), (IS, u32::from_be_bytes(*word))]);
+        cases.push(of_type(IPV6, &own.collect::<Vec<_>>()));
+        // Neighbours are also looked for from the link's own addresses, fe80::/10 (RFC 4861).
+        let link_local = [(LOAD_HALF, IPV6_SOURCE), (AND, 0xffc0), (IS, 0xfe80)];
+        let control = [(LOAD_BYTE, IPV6_NEXT_HEADER), (IS, ICMPV6)];
+        cases.push(of_type(IPV6, &[&link_local[..], &control].concat()));
+    }
+    bpf::any_of(&cases, PASS, DROP)
+}
+
+async fn add_filter(netlink: &Handle, device: i32, program: &[Instruction]) -> Result<(), Error> {
+    netlink.qdisc().add(device).ingress().execute().await?;
+    let length = (program.len() as u16).to_ne_bytes().to_vec();
+    let bytes = program.iter().flat_map(|one| one.bytes()).collect();
+    let options = [
+        TcFilterBpfOption::Other(DefaultNla::new(PROGRAM_LENGTH, length)),
+        TcFilterBpfOption::Other(DefaultNla::new(PROGRAM, bytes)),
+        TcFilterBpfOption::Flags(TcBpfFlags::DirectAction),
+    ];
+    let mut filter = TcMessage::with_index(device);
+    filter.header.parent = TcHandle { major: 0xffff, minor: TcHandle::MIN_INGRESS };
+    // Its priority, and what it is for.
+    filter.header.info = TcHandle { major: 1, minor: ALL_PROTOCOLS.to_be() }.into();
+    filter.attributes = vec![
+        TcAttribute::Kind(TcFilterBpf::KIND.to_owned()),
+        TcAttribute::Options(options.map(TcOption::Bpf).into()),
+    ];
+    let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewTrafficFilter(filter));
+    request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
+    let mut answers = netlink.clone().request(request)?;
+    while let Some(answer) = answers.next().await {
+        if let NetlinkPayload::Error(error) = answer.payload {
+            return Err(Error::NetlinkError(error));
+        }
+    }
+    Ok(())
+}
