@@ -17,8 +17,8 @@ use crate::node::Node;
 
 /// Entries in one message.
 const BATCH: usize = 200;
-/// Bytes of lines after which a message takes no further one, and all logs together give none until it is sent. A line has
-/// as many at the most, and a manager takes four times that.
+/// Bytes of lines that a message of several has at the most, and after which all logs together give none until it is sent.
+/// One line may have three times as many, where it is no UTF-8, and a manager takes four times.
 const BATCH_BYTES: usize = 1 << 20;
 /// Messages that wait for the connection.
 const BACKLOG: usize = 4;
@@ -105,9 +105,7 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
         }
         entries.sort_by_key(|entry| entry.time.map(|time| (time.seconds, time.nanos)));
         while !entries.is_empty() {
-            let most = entries.len().min(BATCH);
-            let full = (1..most).find(|count| bytes(&entries[..*count]) >= BATCH_BYTES);
-            let rest = entries.split_off(full.unwrap_or(most));
+            let rest = entries.split_off(fitting(&entries));
             if !send(std::mem::replace(&mut entries, rest)).await {
                 return;
             }
@@ -122,6 +120,12 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// How many go into the next message.
+fn fitting(entries: &[LogEntry]) -> usize {
+    let most = entries.len().min(BATCH);
+    (1..most).find(|count| bytes(&entries[..=*count]) > BATCH_BYTES).unwrap_or(most)
 }
 
 fn bytes(entries: &[LogEntry]) -> usize {
@@ -202,6 +206,13 @@ impl Source {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_longest_line_has_a_message_of_its_own() {
+        let line = |length| LogEntry { line: vec![0; length], ..LogEntry::default() };
+        let entries = [1, BATCH_BYTES - 2, 3 * BATCH_BYTES, 1].map(line);
+        assert_eq!([fitting(&entries), fitting(&entries[2..])], [2, 1]);
+    }
 
     #[test]
     fn a_log_that_can_not_be_read_is_told_of_once() {

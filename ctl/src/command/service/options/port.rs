@@ -97,12 +97,14 @@ fn same_target(one: &PortSpec, other: &PortSpec) -> bool {
     (one.target_port, one.protocol) == (other.target_port, other.protocol)
 }
 
-/// Whether one is published in the other's place: at its port of the nodes, or for its port of the container where either
-/// leaves the number open. Else there are both, as in Docker.
+/// Whether one is published in the other's place: at its port of the nodes, or, where both leave the number open, in the same
+/// way. Else there are both, as in Docker.
 pub(super) fn replaces(new: &PortSpec, old: &PortSpec) -> bool {
+    let is_of_other_family =
+        matches!((&*new.host_ip, &*old.host_ip), ("0.0.0.0", "::") | ("::", "0.0.0.0"));
     match (new.published_port, old.published_port) {
-        (0, _) | (_, 0) => same_target(new, old),
-        _ => new.meets(old),
+        (0, 0) => same_target(new, old) && new.mode == old.mode,
+        _ => new.meets(old) && !is_of_other_family,
     }
 }
 
@@ -142,7 +144,10 @@ mod tests {
             ("8090:80", "8080:80", false),
             ("8080:81", "8080:80", true),
             ("8080:80/udp", "8080:80", false),
-            ("8080:80", "80", true),
+            ("80", "8080:80", false),
+            ("80", "80", true),
+            ("target=80,mode=host", "80", false),
+            ("[::]:8080:80", "0.0.0.0:8080:80", false),
             ("81", "80", false),
         ] {
             assert_eq!(replaces(&port(new), &port(old)), is_replaced, "{new} and {old}");

@@ -62,7 +62,7 @@ fn only_what_is_given_changes() {
     assert_eq!(task.networks[0].network_id, "id1");
     assert_eq!(task.placement, None);
     let ports: Vec<u32> = spec.ports.iter().map(|port| port.published_port).collect();
-    assert_eq!(ports, [9090, 53]);
+    assert_eq!(ports, [8080, 9090, 53]);
     assert_eq!(spec.mode.unwrap().mode, Some(Mode::Replicated(ReplicatedMode { replicas: 3 })));
     assert!(spec.update.is_some() && spec.rollback.is_none());
 }
