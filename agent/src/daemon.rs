@@ -324,6 +324,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
         resolv_conf: PathBuf::from("/etc/resolv.conf"),
         program: runtime.program(),
         firewall: config.firewall,
+        load_classifier: shoal_runtime::load_classifier,
     })
     .await?;
     Ok((runtime, network))

@@ -238,13 +238,16 @@ fn nothing_starts_on_a_network_while_the_firewall_refuses_the_rules() {
     agent.restart();
     agent.import_busybox();
     agent.must(&["network", "create", "back"]);
+    agent.must(&["run", "-d", "--name", "old", "--network", "back", "busybox", "sleep", "1000"]);
     fs::write(&refusing, "").unwrap();
     let _ = agent.host.run("nft", &["flush", "ruleset"]);
+    until("the agent has seen it", || agent.log(), |log| log.contains("changed and stay so"));
     let run = ["run", "--rm", "--network", "back", "busybox", "echo", "ran"];
     let context = agent.dir().join("context");
     fs::create_dir(&context).unwrap();
     fs::write(context.join("Dockerfile"), "FROM busybox\nRUN true\n").unwrap();
-    for command in [&run[..], &["build", context.to_str().unwrap()]] {
+    for command in [&["restart", "-t", "0", "old"][..], &run, &["build", context.to_str().unwrap()]]
+    {
         let refused = agent.ctl(command);
         assert!(refused.code != 0 && refused.stderr.contains("no room"), "{refused:#?}");
     }

@@ -2,7 +2,11 @@
 //! end of its link drops the rest before any protocol sees it. A firewall comes too late for that: before its rules the kernel
 //! joins fragments with those of whoever has the sender's address, and tells that one of errors in IPv6's options.
 
+mod offload;
+
+use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Once;
 
 use futures_util::StreamExt;
@@ -16,7 +20,10 @@ use rtnetlink::packet_route::tc::{
 };
 use rtnetlink::{Error, Handle};
 
-use crate::bpf::{self, AND, IS, Instruction, LOAD_BYTE, LOAD_HALF, LOAD_WORD};
+use crate::bpf::{
+    self, AND, IS, Instruction, LOAD_BYTE, LOAD_HALF, LOAD_HALF_BEHIND, LOAD_HEADER_LENGTH,
+    LOAD_WORD,
+};
 use crate::error::NetworkError;
 use crate::link;
 
@@ -24,6 +31,8 @@ use crate::link;
 /// protocol takes it.
 const PASS: u32 = 0;
 const DROP: u32 = 2;
+/// `TC_ACT_UNSPEC`: the next filter decides.
+const NEXT: i32 = -1;
 /// `TCA_BPF_OPS_LEN` and `TCA_BPF_OPS`.
 const PROGRAM_LENGTH: u16 = 4;
 const PROGRAM: u16 = 5;
@@ -35,69 +44,123 @@ const ETHER_TYPE: u32 = 12;
 const IPV4: u32 = 0x0800;
 const ARP: u32 = 0x0806;
 const IPV6: u32 = 0x86dd;
+const PAYLOAD: u32 = 14;
+const IPV4_FRAGMENT: u32 = 14 + 6;
+const IPV4_PROTOCOL: u32 = 14 + 9;
 const IPV4_SOURCE: u32 = 14 + 12;
 const ARP_SENDER: u32 = 14 + 14;
 const IPV6_NEXT_HEADER: u32 = 14 + 6;
 const IPV6_SOURCE: u32 = 14 + 8;
+const ICMP: u32 = 1;
 const ICMPV6: u32 = 58;
+/// ICMP's type and code (RFC 1191).
+const FRAGMENTATION_NEEDED: u32 = 0x0304;
 
-/// Lets nothing in by a device but what is from these addresses.
-///
-/// # Errors
-/// The kernel refuses. One that has no such filters is warned of: the firewall's rules still look at senders.
-pub(crate) async fn allow_only(
-    netlink: &Handle,
-    device: u32,
-    address: Ipv4Addr,
-    second: Option<Ipv6Addr>,
-) -> Result<(), NetworkError> {
-    static WARNED: Once = Once::new();
-    match add_filter(netlink, device.cast_signed(), &program(address, second)).await {
-        Err(error) if link::errno(&error) == Some(Errno::ENOENT as i32) => {
-            let words = "the kernel lacks sch_ingress or cls_bpf: containers with NET_RAW can reach other networks";
-            WARNED.call_once(|| tracing::warn!("{words}"));
-            Ok(())
+/// Hands the kernel an eBPF program of the type `BPF_PROG_TYPE_SCHED_CLS` (bpf(2)), which takes unsafe code.
+pub type LoadClassifier = fn(&[u64]) -> io::Result<OwnedFd>;
+
+/// Makes the filters.
+pub(crate) struct Antispoof {
+    /// What all devices share; none where the kernel does not take it.
+    offload: Option<OwnedFd>,
+}
+
+impl Antispoof {
+    pub(crate) fn new(load: LoadClassifier) -> Self {
+        let warn = |error: &io::Error| {
+            tracing::warn!(%error, "no eBPF: containers with NET_RAW can reach ports that are not published");
+        };
+        Self { offload: load(&offload::program()).inspect_err(warn).ok() }
+    }
+
+    /// Lets nothing in by a device but what is from these addresses.
+    ///
+    /// # Errors
+    /// The kernel refuses. One that has no such filters is warned of: the firewall's rules still look at senders.
+    pub(crate) async fn allow_only(
+        &self,
+        netlink: &Handle,
+        device: u32,
+        address: Ipv4Addr,
+        second: Option<Ipv6Addr>,
+    ) -> Result<(), NetworkError> {
+        static WARNED: Once = Once::new();
+        match self.add_filters(netlink, device.cast_signed(), &program(address, second)).await {
+            Err(error) if link::errno(&error) == Some(Errno::ENOENT as i32) => {
+                let words = "the kernel lacks sch_ingress or cls_bpf: containers with NET_RAW can reach other networks";
+                WARNED.call_once(|| tracing::warn!("{words}"));
+                Ok(())
+            }
+            added => added.map_err(NetworkError::netlink(format!("filter what {address} sends"))),
         }
-        added => added.map_err(NetworkError::netlink(format!("filter what {address} sends"))),
+    }
+
+    async fn add_filters(
+        &self,
+        netlink: &Handle,
+        device: i32,
+        program: &[Instruction],
+    ) -> Result<(), Error> {
+        netlink.qdisc().add(device).ingress().execute().await?;
+        if let Some(offload) = &self.offload {
+            let loaded = TcFilterBpfOption::ProgFd(offload.as_raw_fd().cast_unsigned());
+            add_filter(netlink, device, 1, vec![loaded]).await?;
+        }
+        let length = (program.len() as u16).to_ne_bytes().to_vec();
+        let bytes = program.iter().flat_map(|one| one.bytes()).collect();
+        let classic = [(PROGRAM_LENGTH, length), (PROGRAM, bytes)];
+        let classic =
+            classic.map(|(kind, value)| TcFilterBpfOption::Other(DefaultNla::new(kind, value)));
+        add_filter(netlink, device, 2, classic.into()).await
     }
 }
 
 fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
     let of_type =
         |kind, steps: &[bpf::Step]| [&[(LOAD_HALF, ETHER_TYPE), (IS, kind)], steps].concat();
+    let own = of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (IS, address.into())]);
+    // It is no router. Who is told so takes it for the node's word, and sends all that is for the node in small pieces.
+    let icmp = [
+        (LOAD_BYTE, IPV4_PROTOCOL),
+        (IS, ICMP),
+        (LOAD_HALF, IPV4_FRAGMENT),
+        (AND, 0x1fff),
+        (IS, 0),
+    ];
+    let too_big =
+        [(LOAD_HEADER_LENGTH, PAYLOAD), (LOAD_HALF_BEHIND, PAYLOAD), (IS, FRAGMENTATION_NEEDED)];
     let mut cases = vec![
-        of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (IS, address.into())]),
-        of_type(ARP, &[(LOAD_WORD, ARP_SENDER), (IS, address.into())]),
+        ([&own[..], &icmp, &too_big].concat(), DROP),
+        (own, PASS),
+        (of_type(ARP, &[(LOAD_WORD, ARP_SENDER), (IS, address.into())]), PASS),
     ];
     if let Some(second) = second {
         let octets = second.octets();
         let words = octets.as_chunks().0.iter().zip((IPV6_SOURCE..).step_by(4));
         let own = words.flat_map(|(word, at)| [(LOAD_WORD, at), (IS, u32::from_be_bytes(*word))]);
-        cases.push(of_type(IPV6, &own.collect::<Vec<_>>()));
+        cases.push((of_type(IPV6, &own.collect::<Vec<_>>()), PASS));
         // Neighbours are also looked for from the link's own addresses, fe80::/10 (RFC 4861).
         let link_local = [(LOAD_HALF, IPV6_SOURCE), (AND, 0xffc0), (IS, 0xfe80)];
         let control = [(LOAD_BYTE, IPV6_NEXT_HEADER), (IS, ICMPV6)];
-        cases.push(of_type(IPV6, &[&link_local[..], &control].concat()));
+        cases.push((of_type(IPV6, &[&link_local[..], &control].concat()), PASS));
     }
-    bpf::any_of(&cases, PASS, DROP)
+    bpf::first_of(&cases, DROP)
 }
 
-async fn add_filter(netlink: &Handle, device: i32, program: &[Instruction]) -> Result<(), Error> {
-    netlink.qdisc().add(device).ingress().execute().await?;
-    let length = (program.len() as u16).to_ne_bytes().to_vec();
-    let bytes = program.iter().flat_map(|one| one.bytes()).collect();
-    let options = [
-        TcFilterBpfOption::Other(DefaultNla::new(PROGRAM_LENGTH, length)),
-        TcFilterBpfOption::Other(DefaultNla::new(PROGRAM, bytes)),
-        TcFilterBpfOption::Flags(TcBpfFlags::DirectAction),
-    ];
+/// The one with the lowest `priority` is asked first.
+async fn add_filter(
+    netlink: &Handle,
+    device: i32,
+    priority: u16,
+    mut options: Vec<TcFilterBpfOption>,
+) -> Result<(), Error> {
+    options.push(TcFilterBpfOption::Flags(TcBpfFlags::DirectAction));
     let mut filter = TcMessage::with_index(device);
     filter.header.parent = TcHandle { major: 0xffff, minor: TcHandle::MIN_INGRESS };
-    // Its priority, and what it is for.
-    filter.header.info = TcHandle { major: 1, minor: ALL_PROTOCOLS.to_be() }.into();
+    filter.header.info = TcHandle { major: priority, minor: ALL_PROTOCOLS.to_be() }.into();
     filter.attributes = vec![
         TcAttribute::Kind(TcFilterBpf::KIND.to_owned()),
-        TcAttribute::Options(options.map(TcOption::Bpf).into()),
+        TcAttribute::Options(options.into_iter().map(TcOption::Bpf).collect()),
     ];
     let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewTrafficFilter(filter));
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;

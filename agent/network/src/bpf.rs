@@ -5,6 +5,7 @@ pub(crate) const LOAD_HALF: u16 = 0x28;
 pub(crate) const LOAD_BYTE: u16 = 0x30;
 /// From where X says.
 pub(crate) const LOAD_WORD_BEHIND: u16 = 0x40;
+pub(crate) const LOAD_HALF_BEHIND: u16 = 0x48;
 /// Into X: the length of the IPv4 header.
 pub(crate) const LOAD_HEADER_LENGTH: u16 = 0xb1;
 pub(crate) const AND: u16 = 0x54;
@@ -33,18 +34,18 @@ impl Instruction {
     }
 }
 
-/// Returns `matches` where all comparisons of one of the cases hold, else `other`; and 0 of a packet that ends before
+/// Returns the result of the first case whose comparisons all hold, else `other`; and 0 of a packet that ends before
 /// what is loaded.
-pub(crate) fn any_of(cases: &[Vec<Step>], matches: u32, other: u32) -> Vec<Instruction> {
+pub(crate) fn first_of(cases: &[(Vec<Step>, u32)], other: u32) -> Vec<Instruction> {
     let result = |argument| Instruction { operation: RETURN, if_false: 0, argument };
     let mut program = Vec::new();
-    for steps in cases {
+    for (steps, own) in cases {
         for (at, &(operation, argument)) in steps.iter().enumerate() {
             let rest = u8::try_from(steps.len() - at).expect("a case has a dozen steps");
             let if_false = if [IS, IS_X].contains(&operation) { rest } else { 0 };
             program.push(Instruction { operation, if_false, argument });
         }
-        program.push(result(matches));
+        program.push(result(*own));
     }
     program.push(result(other));
     program

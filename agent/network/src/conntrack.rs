@@ -27,6 +27,7 @@ const STATUS: u16 = 3;
 const FILTER: u16 = 25;
 const TUPLE_IP: u16 = 1;
 const TUPLE_PROTOCOL: u16 = 2;
+const TUPLE_ZONE: u16 = 3;
 const IPV4_SOURCE: u16 = 1;
 const IPV6_SOURCE: u16 = 3;
 const PROTOCOL_NUMBER: u16 = 1;
@@ -57,6 +58,25 @@ pub(crate) struct Flow {
     pub(crate) is_led: bool,
     /// Its sender's port and the node's, where it has left under the node's address.
     pub(crate) left_by: Option<(u16, u16)>,
+    /// It has come by another node, from an address that means something else here, or nothing.
+    pub(crate) is_foreign: bool,
+}
+
+/// What the kernel knows a flow by. For one that was led somewhere that is its way back: its client may begin the next from
+/// the same port before this one is forgotten, and that is led elsewhere.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Name<'a> {
+    direction: u16,
+    tuple: &'a [u8],
+}
+
+impl Name<'_> {
+    /// For [`Conntrack::forget`].
+    pub(crate) fn keep(self) -> Vec<u8> {
+        let mut attribute = Vec::new();
+        attribute_into(&mut attribute, self.direction | NESTED, self.tuple);
+        attribute
+    }
 }
 
 /// Flows that the kernel picks out itself, which costs a hundredth of reading them all. Not by IPv6 addresses:
@@ -86,7 +106,7 @@ impl Conntrack {
         &self,
         family: Family,
         which: Option<Which>,
-        mut look: impl FnMut(Flow, &[u8]),
+        mut look: impl FnMut(Flow, Name<'_>),
     ) -> io::Result<()> {
         let mut query = Vec::new();
         let filter = which.map(filter).unwrap_or_default();
@@ -107,9 +127,8 @@ impl Conntrack {
     /// # Errors
     /// The kernel refuses.
     pub(crate) fn forget(&self, family: Family, name: &[u8]) -> io::Result<()> {
-        let (mut order, mut tuple) = (Vec::new(), Vec::new());
-        attribute_into(&mut tuple, TUPLE_ORIGINAL | NESTED, name);
-        message(&mut order, DELETE, REQUEST | ACKNOWLEDGE, family.number(), 0, &tuple);
+        let mut order = Vec::new();
+        message(&mut order, DELETE, REQUEST | ACKNOWLEDGE, family.number(), 0, name);
         self.0.send(&order, 0)?;
         let mut answer = Vec::with_capacity(PART);
         self.0.recv(&mut answer, 0)?;
@@ -140,7 +159,7 @@ fn filter(which: Which) -> Vec<u8> {
 }
 
 /// Shows what a datagram has of them; true after the last.
-fn take_part(mut part: &[u8], look: &mut impl FnMut(Flow, &[u8])) -> io::Result<bool> {
+fn take_part(mut part: &[u8], look: &mut impl FnMut(Flow, Name<'_>)) -> io::Result<bool> {
     while let [a, b, c, d, low, high, ..] = *part {
         let length = u32::from_ne_bytes([a, b, c, d]) as usize;
         let Some(one) = part.get(..length).filter(|_| length >= 16) else { break };
@@ -171,23 +190,26 @@ fn source(tuple: &[u8]) -> Option<IpAddr> {
     }
 }
 
-fn flow(body: &[u8]) -> Option<(Flow, &[u8])> {
+fn flow(body: &[u8]) -> Option<(Flow, Name<'_>)> {
     let status = u32::from_be_bytes(find(body, STATUS)?.try_into().ok()?);
-    let (name, reply) = (find(body, TUPLE_ORIGINAL)?, find(body, TUPLE_REPLY)?);
+    let (original, reply) = (find(body, TUPLE_ORIGINAL)?, find(body, TUPLE_REPLY)?);
     let protocol = find(find(reply, TUPLE_PROTOCOL)?, PROTOCOL_NUMBER)?;
     let port = |tuple, which| {
         Some(u16::from_be_bytes(find(find(tuple, TUPLE_PROTOCOL)?, which)?.try_into().ok()?))
     };
-    let ports = port(name, SOURCE_PORT).zip(port(reply, DESTINATION_PORT));
+    let ports = port(original, SOURCE_PORT).zip(port(reply, DESTINATION_PORT));
     let flow = Flow {
-        from: source(name)?,
+        from: source(original)?,
         to: source(reply)?,
         is_udp: protocol == [UDP],
         is_answered: status & ANSWERED != 0,
         is_led: status & LED_THERE != 0,
         left_by: ports.filter(|_| status & MASQUERADED != 0),
+        is_foreign: find(original, TUPLE_ZONE).is_some(),
     };
-    Some((flow, name))
+    let (direction, tuple) =
+        if flow.is_led { (TUPLE_REPLY, reply) } else { (TUPLE_ORIGINAL, original) };
+    Some((flow, Name { direction, tuple }))
 }
 
 #[cfg(test)]
@@ -219,7 +241,7 @@ mod tests {
         message(&mut part, CONNTRACK << 8, 0, Family::V4.number(), 0, &body);
         message(&mut end, DONE, 0, 0, 0, &[]);
         let mut found = Vec::new();
-        let mut look = |flow: Flow, name: &[u8]| found.push((flow, name.to_vec()));
+        let mut look = |flow: Flow, name: Name<'_>| found.push((flow, name.keep()));
         assert!(!take_part(&part, &mut look).unwrap());
         assert!(take_part(&[&part[..], &end].concat(), &mut look).unwrap());
         for broken in [&part[..30], &[1, 2, 3], &[0; 40]] {
@@ -232,8 +254,10 @@ mod tests {
             is_answered: true,
             is_led: true,
             left_by: None,
+            is_foreign: false,
         };
-        assert_eq!(found, [(flow, tuple(CLIENT)), (flow, tuple(CLIENT))]);
+        let name = Name { direction: TUPLE_REPLY, tuple: &tuple([10, 0, 0, 5]) }.keep();
+        assert_eq!(found, [(flow, name.clone()), (flow, name)]);
     }
 
     /// In a network of this test's thread alone.
@@ -256,7 +280,7 @@ mod tests {
         let conntrack = Conntrack::open().unwrap();
         let to = |address: Option<Ipv4Addr>| {
             let mut found = Vec::new();
-            let look = |flow: Flow, name: &[u8]| found.push((flow.to, name.to_vec()));
+            let look = |flow: Flow, name: Name<'_>| found.push((flow.to, name.keep()));
             conntrack.each(Family::V4, address.map(Which::LedTo), look).unwrap();
             found.retain(|(to, _)| to.is_loopback());
             found
@@ -267,5 +291,21 @@ mod tests {
         assert!(to(None).len() >= 4);
         found.iter().for_each(|(_, name)| conntrack.forget(Family::V4, name).unwrap());
         assert!(to(Some(three)).is_empty());
+
+        // A client's next flow from the same port is led elsewhere, while the first is about to be forgotten.
+        let lead = |last: u8| {
+            let rules = format!(
+                "table ip n; delete table ip n; table ip n {{ chain c {{ type nat hook output priority 0; \
+                 dnat to 127.0.0.{last}; }}; }}"
+            );
+            assert!(Command::new("nft").arg(rules).status().unwrap().success());
+            let _ = socket.send_to(&[], (Ipv4Addr::new(127, 0, 0, 9), 1000));
+            to(Some(Ipv4Addr::new(127, 0, 0, last)))
+        };
+        let (_, first) = lead(5).remove(0);
+        conntrack.forget(Family::V4, &first).unwrap();
+        let next = lead(6);
+        conntrack.forget(Family::V4, &first).unwrap();
+        assert!(next.len() == 1 && to(Some(Ipv4Addr::new(127, 0, 0, 6))) == next, "{next:?}");
     }
 }

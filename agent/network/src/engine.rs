@@ -10,6 +10,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -18,6 +19,7 @@ use tokio::sync::{Mutex, MutexGuard, OnceCell, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::antispoof::{Antispoof, LoadClassifier};
 use crate::coexist::Coexist;
 use crate::desired::{Desired, Network, Peer, PublishedPort};
 use crate::error::NetworkError;
@@ -51,6 +53,8 @@ pub struct EngineConfig {
     pub program: PathBuf,
     /// What rules are made with; none: the first that there is.
     pub firewall: Option<FirewallKind>,
+    /// For the filters on containers' links.
+    pub load_classifier: LoadClassifier,
 }
 
 /// What of a desired state could not be brought about while the rest was.
@@ -76,11 +80,14 @@ struct Shared {
     /// Beside nftables: rules of iptables are the engine's own otherwise.
     coexist: Option<Mutex<Coexist>>,
     netlink: Handle,
+    antispoof: Antispoof,
     /// Rules, addresses and zones change one state at a time.
     applied: Mutex<Applied>,
     proxy: Mutex<Proxy>,
     /// Containers whose interfaces are being taken away.
     detaching: Mutex<BTreeMap<String, JoinHandle<()>>>,
+    /// Somebody has changed the rules, and they could not be made anew.
+    are_rules_lost: AtomicBool,
     overlay_mtu: OnceCell<u32>,
     flows: Flows,
     taken: watch::Sender<Vec<TakenPort>>,
@@ -138,6 +145,7 @@ impl Engine {
             coexist: (firewall.kind() == FirewallKind::Nftables).then(coexist),
             names,
             netlink,
+            antispoof: Antispoof::new(config.load_classifier),
             applied: Mutex::new(Applied {
                 firewall,
                 overlay: Overlay::new(&config.state_dir),
@@ -153,6 +161,7 @@ impl Engine {
             }),
             proxy: Mutex::new(proxy),
             detaching: Mutex::default(),
+            are_rules_lost: AtomicBool::new(false),
             overlay_mtu: OnceCell::new(),
             flows: Flows::default(),
             taken: watch::Sender::default(),

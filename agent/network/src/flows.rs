@@ -5,7 +5,7 @@
 //! that it is over (RFC 9293, section 3.10.7.1) and does not wait in vain.
 //!
 //! A flow that has left by a port which is published later is forgotten too: it would get what clients send there. So is
-//! one of a server that has sent from its port before that led to it. And all flows of a container here end
+//! one of a server that has sent from its port before that led to it. And all flows of a container end
 //! with it: who keeps sending would reach that port of the next one with its address.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ipnet::IpNet;
 use tokio::sync::Notify;
 
-use crate::conntrack::{Conntrack, Flow, Which};
+use crate::conntrack::{Conntrack, Flow, Name, Which};
 use crate::desired::{Desired, Network};
 use crate::masquerade::EPHEMERAL;
 use crate::view::{Family, View};
@@ -37,6 +37,8 @@ pub(crate) struct Places {
     containers: BTreeSet<IpAddr>,
     /// Those of them on this node, each with its id.
     own: BTreeSet<(IpAddr, String)>,
+    /// Those of them on other nodes.
+    elsewhere: BTreeSet<IpAddr>,
     /// Those of them on nodes that the managers have not heard of.
     silent: BTreeSet<IpAddr>,
     /// As [`SourcePorts::published`](crate::masquerade::SourcePorts::published).
@@ -76,6 +78,7 @@ impl Places {
             gateways: networks().map(|network| network.gateway).collect(),
             endpoints: views.iter().flat_map(|view| &view.endpoints).copied().collect(),
             own: by_id.collect(),
+            elsewhere: homes().map(|(address, _)| *address).collect(),
             containers: own.chain(held).chain(homes().map(|(address, _)| *address)).collect(),
             silent: silent.map(|(address, _)| *address).collect(),
         }
@@ -92,6 +95,14 @@ impl Places {
         let gone = before.containers.difference(&self.containers);
         let lost = left.chain(gone).chain(self.silent.difference(&before.silent));
         Look::At(lost.copied().collect())
+    }
+
+    /// Addresses whose containers have ended, here or elsewhere. Another may have one already.
+    fn ended_since(&self, before: &Self) -> BTreeSet<IpAddr> {
+        let come = self.own.difference(&before.own).map(|(address, _)| address);
+        let replaced = come.filter(|address| before.elsewhere.contains(address));
+        let own = before.own.difference(&self.own).map(|(address, _)| address);
+        own.chain(replaced).chain(before.containers.difference(&self.containers)).copied().collect()
     }
 
     /// Whether a container's flow has left by another port than it would now. An open connection has had it first, and is
@@ -178,7 +189,7 @@ struct State {
     places: Places,
     /// Networks that have gone, until their flows have been looked at.
     gone: BTreeSet<IpNet>,
-    /// Addresses whose containers here have ended, until their flows have been looked at. Others may have them by then.
+    /// Addresses whose containers have ended, until their flows have been looked at. Others may have them by then.
     ended: BTreeSet<IpAddr>,
     /// Containers on silent nodes whose hosts are gone.
     given_up: BTreeSet<IpAddr>,
@@ -221,7 +232,7 @@ impl Flows {
         state.gone.retain(|subnet| !places.subnets.contains(subnet));
         let before = std::mem::replace(&mut state.places, places);
         let mut lost = state.places.lost_since(&before);
-        state.ended.extend(before.own.difference(&state.places.own).map(|(address, _)| *address));
+        state.ended.extend(state.places.ended_since(&before));
         if let Look::At(places) = &mut lost {
             places.retain(|address| !state.ended.contains(address));
         }
@@ -262,14 +273,14 @@ impl Flows {
         let mut found = Vec::new();
         self.each_held(|family, holder, name| {
             if found.len() < count && of.contains(&holder) {
-                found.push((family, name.to_vec()));
+                found.push((family, name.keep()));
             }
         })?;
         let conntrack = Conntrack::open()?;
         found.iter().try_for_each(|(family, name)| conntrack.forget(*family, name))
     }
 
-    fn each_held(&self, mut look: impl FnMut(Family, IpAddr, &[u8])) -> io::Result<()> {
+    fn each_held(&self, mut look: impl FnMut(Family, IpAddr, Name<'_>)) -> io::Result<()> {
         let places = self.state().places.clone();
         let is_container = |address: &IpAddr| {
             !places.gateways.contains(address)
@@ -316,7 +327,8 @@ impl Flows {
     pub(crate) async fn make_way(&self) {
         let is_taken_over = {
             let state = self.state();
-            state.places.own.iter().any(|(address, _)| state.ended.contains(address))
+            let own = state.places.own.iter().map(|(address, _)| address);
+            own.chain(&state.places.elsewhere).any(|address| state.ended.contains(address))
         };
         let flows = self.clone();
         if is_taken_over
@@ -366,7 +378,7 @@ impl Flows {
         let mut found = Vec::new();
         conntrack.each(family, which, |flow, name| {
             if !self.state().keep(&flow) {
-                found.push((flow, name.to_vec()));
+                found.push((flow, name.keep()));
             }
         })?;
         // What has come meanwhile leads somewhere by now.
@@ -402,8 +414,8 @@ fn forget_all_of(ended: &BTreeSet<IpAddr>) -> io::Result<usize> {
     for family in [Family::V4, Family::V6] {
         for which in readings(family, ended, &[Which::From, Which::LedTo]) {
             conntrack.each(family, which, |flow, name| {
-                if ended.contains(&flow.from) || ended.contains(&flow.to) {
-                    found.push((family, name.to_vec()));
+                if ended.contains(&flow.from) && !flow.is_foreign || ended.contains(&flow.to) {
+                    found.push((family, name.keep()));
                 }
             })?;
         }
@@ -466,6 +478,7 @@ mod tests {
                 is_answered,
                 is_led: true,
                 left_by: None,
+                is_foreign: false,
             };
             assert_eq!(!state().keep(&flow), is_forgotten, "{flow:?}");
             // Nobody has led it there: an answer from elsewhere would be a surprise.

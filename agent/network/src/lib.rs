@@ -35,6 +35,7 @@ mod sysctl;
 mod veth;
 mod view;
 
+pub use antispoof::LoadClassifier;
 pub use desired::{
     Attachment, Container, Desired, Endpoint, Network, NetworkId, Overlay, Peer, PortMode,
     Protocol, PublishedPort, Service,

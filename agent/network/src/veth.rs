@@ -11,9 +11,10 @@ use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth};
 use rtnetlink::packet_route::route::{RouteMessage, RouteScope};
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
+use crate::antispoof::Antispoof;
 use crate::error::NetworkError;
 use crate::link::{add_address, add_route, connect, index};
-use crate::{antispoof, sysctl};
+use crate::sysctl;
 
 /// The host's address on the link to each container. IPv6 has no way to answer for a whole subnet.
 const ROUTER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
@@ -41,11 +42,14 @@ pub(crate) struct Interface {
     pub(crate) link_local: Vec<IpAddr>,
     /// Kernel parameters in which `IFNAME` stands for its name.
     pub(crate) sysctls: Vec<(String, String)>,
+    /// As [`InterfaceSettings::is_router`](crate::InterfaceSettings::is_router).
+    pub(crate) is_router: bool,
 }
 
 /// Makes a pair of interfaces, one end in the container, with its routes on the host.
 pub(crate) async fn add_veth(
     handle: &Handle,
+    antispoof: &Antispoof,
     netns: &OwnedFd,
     interface: &Interface,
 ) -> Result<(), NetworkError> {
@@ -62,9 +66,11 @@ pub(crate) async fn add_veth(
     let what = format!("make interface {}", interface.outer);
     handle.link().add(pair).execute().await.map_err(NetworkError::netlink(what))?;
     let device = index(&interface.outer)?;
-    // The other end is not up yet.
     let second = interface.second.map(|second| second.addr());
-    antispoof::allow_only(handle, device, interface.address, second).await?;
+    // The other end is not up yet.
+    if !interface.is_router {
+        antispoof.allow_only(handle, device, interface.address, second).await?;
+    }
     sysctl::set_up_veth(&interface.outer)?;
     lead_to(handle, device, interface.address.into()).await?;
     let Some(second) = second else { return Ok(()) };

@@ -92,6 +92,12 @@ pub fn set(add: &[String], drop: &[String]) -> Result<u64, String> {
     Ok((base | bits(add)?) & !bits(drop)?)
 }
 
+/// Whether a set has the capability of that name.
+#[must_use]
+pub fn has(set: u64, name: &str) -> bool {
+    bit(name).is_some_and(|bit| set >> bit & 1 == 1)
+}
+
 /// The highest capability that this kernel knows.
 pub(crate) fn last() -> u32 {
     let read = std::fs::read_to_string("/proc/sys/kernel/cap_last_cap");

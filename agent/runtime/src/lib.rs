@@ -50,7 +50,7 @@ pub use request::{
     Namespaces, Seccomp, Streams,
 };
 pub use runtime::{Runtime, RuntimeConfig};
-pub use sys::refuse_descriptors;
+pub use sys::{load_classifier, refuse_descriptors};
 
 /// Whether a profile can be put in force.
 ///

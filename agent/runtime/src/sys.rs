@@ -145,28 +145,49 @@ pub(crate) fn hard_rlimit(resource: u32) -> io::Result<u64> {
     Ok(limit.rlim_max)
 }
 
-/// Loads a program that decides on device access and attaches it to a v2 cgroup, which keeps it
-/// after the descriptors are closed.
-pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, program: &[u64]) -> io::Result<()> {
+/// Hands the kernel an eBPF program of a type (bpf(2)).
+fn load_program(kind: u32, program: &[u64]) -> io::Result<OwnedFd> {
     const BPF_PROG_LOAD: libc::c_int = 5;
-    const BPF_PROG_ATTACH: libc::c_int = 8;
-    const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
-    const BPF_CGROUP_DEVICE: u32 = 6;
-    const BPF_F_ALLOW_MULTI: u32 = 2;
     let license = c"Apache-2.0";
-    // The first fields of `union bpf_attr` for each command; the kernel takes the rest as zero.
+    // The first fields of `union bpf_attr` for the command; the kernel takes the rest as zero.
     #[repr(C)]
     struct Load {
         kind: u32,
         count: u32,
         instructions: u64,
         license: u64,
-        log_level: u32,
-        log_size: u32,
-        log: u64,
-        kernel_version: u32,
-        flags: u32,
     }
+    let load = Load {
+        kind,
+        count: u32::try_from(program.len())
+            .map_err(|_| io::Error::from_raw_os_error(libc::E2BIG))?,
+        instructions: program.as_ptr() as u64,
+        license: license.as_ptr() as u64,
+    };
+    // SAFETY: the pointers in `load` are valid for the call.
+    let fd = check(unsafe {
+        libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, size_of::<Load>())
+    })?;
+    // SAFETY: the descriptor is new and ours.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
+}
+
+/// Loads an eBPF program for a filter of traffic control (tc-bpf(8)), which takes the descriptor.
+///
+/// # Errors
+/// The kernel has no eBPF, or does not take the program.
+pub fn load_classifier(program: &[u64]) -> io::Result<OwnedFd> {
+    const BPF_PROG_TYPE_SCHED_CLS: u32 = 3;
+    load_program(BPF_PROG_TYPE_SCHED_CLS, program)
+}
+
+/// Loads a program that decides on device access and attaches it to a v2 cgroup, which keeps it
+/// after the descriptors are closed.
+pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, program: &[u64]) -> io::Result<()> {
+    const BPF_PROG_ATTACH: libc::c_int = 8;
+    const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
+    const BPF_CGROUP_DEVICE: u32 = 6;
+    const BPF_F_ALLOW_MULTI: u32 = 2;
     #[repr(C)]
     struct Attach {
         target: u32,
@@ -174,23 +195,7 @@ pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, program: &[u64]) -> 
         kind: u32,
         flags: u32,
     }
-    let load = Load {
-        kind: BPF_PROG_TYPE_CGROUP_DEVICE,
-        count: program.len() as u32,
-        instructions: program.as_ptr() as u64,
-        license: license.as_ptr() as u64,
-        log_level: 0,
-        log_size: 0,
-        log: 0,
-        kernel_version: 0,
-        flags: 0,
-    };
-    // SAFETY: the pointers in `load` are valid for the call; the descriptor is new and ours.
-    let fd = check(unsafe {
-        libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, size_of::<Load>())
-    })?;
-    // SAFETY: see above.
-    let loaded = unsafe { OwnedFd::from_raw_fd(fd as RawFd) };
+    let loaded = load_program(BPF_PROG_TYPE_CGROUP_DEVICE, program)?;
     let attach = Attach {
         target: cgroup.as_raw_fd() as u32,
         program: loaded.as_raw_fd() as u32,

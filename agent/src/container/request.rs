@@ -198,10 +198,7 @@ pub(crate) fn build(
         "" => own.user().clone().unwrap_or_default(),
         user => user.to_owned(),
     };
-    let capabilities = match spec.privileged {
-        true => capability::set(&["ALL".to_owned()], &spec.cap_drop)?,
-        false => capability::set(&spec.cap_add, &spec.cap_drop)?,
-    };
+    let capabilities = capabilities(spec)?;
     let (mut seccomp, mut apparmor) = (security.seccomp, security.apparmor);
     if spec.privileged {
         // What was asked for by name holds all the same.
@@ -410,4 +407,12 @@ pub(crate) fn renew_files(
 ) -> std::io::Result<()> {
     let (before, now) = (names(spec, before), names(spec, now));
     files::renew(&node.files_dir(id), &before, &now)
+}
+
+/// Those that it has, bit n for capability n.
+pub(super) fn capabilities(spec: &ContainerSpec) -> Result<u64, String> {
+    match spec.privileged {
+        true => capability::set(&["ALL".to_owned()], &spec.cap_drop),
+        false => capability::set(&spec.cap_add, &spec.cap_drop),
+    }
 }

@@ -1,10 +1,12 @@
 //! The one way from a container's description to a running container, whoever asks for it.
 
 use std::future::Future;
+use std::path::Path;
 
 use shoal_image::Snapshot;
-use shoal_network::AttachRequest;
-use shoal_runtime::{ContainerState, Namespace, RuntimeError};
+use shoal_network::{AttachRequest, NetworkError};
+use shoal_proto::v1::ContainerSpec;
+use shoal_runtime::{ContainerState, Namespace, RuntimeError, capability};
 
 use super::images;
 use super::mounts::{provide_volumes, rootfs};
@@ -60,7 +62,7 @@ pub(crate) async fn start<T>(
     let (runtime, id) = (node.runtime.clone(), wanted.id.to_owned());
     let created = blocking(move || runtime.create(&id, request)).await?;
     if wanted.place.namespaces.network == Namespace::Private {
-        let attached = node.network.attach(wanted.id, &created.netns.path(), interfaces).await;
+        let attached = attach(node, wanted.id, spec, &created.netns.path(), interfaces).await;
         attached.map_err(|error| StartError::Setup(error.to_string()))?;
     }
     drop(created);
@@ -68,6 +70,22 @@ pub(crate) async fn start<T>(
     let (runtime, id) = (node.runtime.clone(), wanted.id.to_owned());
     let pid = blocking(move || runtime.start(&id)).await?;
     Ok(Started { pid, args: args.unwrap_or_default(), held })
+}
+
+/// Gives a container these interfaces and no others. One that has `NET_ADMIN` as the host's root may route, as the gateway of a
+/// VPN does: it could take the filter of its link away by itself.
+pub(crate) async fn attach(
+    node: &Node,
+    id: &str,
+    spec: &ContainerSpec,
+    netns: &Path,
+    interfaces: &[AttachRequest],
+) -> Result<(), NetworkError> {
+    let is_router = node.users.range(spec) == Ok(None)
+        && request::capabilities(spec).is_ok_and(|set| capability::has(set, "NET_ADMIN"));
+    let mut interfaces = interfaces.to_vec();
+    interfaces.iter_mut().for_each(|one| one.settings.is_router = is_router);
+    node.network.attach(id, netns, &interfaces).await
 }
 
 /// What a container does. Its shim is asked, which may hang.

@@ -155,9 +155,10 @@ impl Singles {
         let (runtime, id) = (self.node().runtime.clone(), single.id.clone());
         let netns = container::blocking(move || runtime.network_namespace(&id)).await;
         let netns = netns.map_err(|error| failed(&error))?;
-        let attached = self.node().network.attach(&single.id, &netns.path(), &requests).await;
-        attached.map_err(|error| failed(&error))?;
         let spec = single.record().config.unwrap_or_default().spec.unwrap_or_default();
+        let attached =
+            container::attach(self.node(), &single.id, &spec, &netns.path(), &requests).await;
+        attached.map_err(|error| failed(&error))?;
         let of = |places: &[Attached]| {
             let networks = places.iter().map(|place| (&place.network, place.address));
             container::Place::on(container::hostname(&single.id, &spec), networks)

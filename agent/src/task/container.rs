@@ -265,6 +265,7 @@ pub(crate) fn settings(interface: InterfaceSpec) -> InterfaceSettings {
         gateway_priority: interface.gateway_priority,
         link_local: interface.link_local.iter().filter_map(|text| text.parse().ok()).collect(),
         sysctls: interface.sysctls.into_iter().collect(),
+        ..InterfaceSettings::default()
     }
 }
 

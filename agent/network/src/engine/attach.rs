@@ -40,6 +40,8 @@ pub struct InterfaceSettings {
     pub link_local: Vec<IpAddr>,
     /// Kernel parameters and their values; `IFNAME` stands for its name.
     pub sysctls: Vec<(String, String)>,
+    /// It may send from all addresses that the host routes to it, and tell of packets that are too large.
+    pub is_router: bool,
 }
 
 /// The place of the network that everything else goes by.
@@ -65,7 +67,7 @@ impl Engine {
     /// stays as it is.
     ///
     /// # Errors
-    /// The kernel refuses; the container has none of the new interfaces then.
+    /// The kernel refuses, or the rules are gone and stay so; the container has none of the new interfaces then.
     pub async fn attach(
         &self,
         container: &str,
@@ -75,6 +77,9 @@ impl Engine {
         let needs_ipv6 = requests.iter().any(|request| request.network.subnet6.is_some());
         if needs_ipv6 && !self.shared.has_ipv6_firewall {
             return Err(NetworkError::NoIpv6Firewall);
+        }
+        if !requests.is_empty() {
+            self.require_rules().await?;
         }
         self.settle(container).await;
         let namespace: OwnedFd = fs::File::open(netns).map_err(NetworkError::io(netns))?.into();
@@ -145,6 +150,7 @@ impl Engine {
                 mac: settings.mac.unwrap_or_else(|| name::hardware_address(request.address)),
                 link_local: settings.link_local.clone(),
                 sysctls: settings.sysctls.clone(),
+                is_router: settings.is_router,
             });
         }
         plan
@@ -154,7 +160,8 @@ impl Engine {
         let is_new =
             |interface: &&Interface| plan.new.iter().any(|made| made.outer == interface.outer);
         for interface in plan.interfaces.iter().filter(is_new) {
-            veth::add_veth(&self.shared.netlink, &namespace, interface).await?;
+            veth::add_veth(&self.shared.netlink, &self.shared.antispoof, &namespace, interface)
+                .await?;
         }
         for gone in &plan.gone {
             link::delete(&self.shared.netlink, &gone.outer).await?;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -30,10 +31,8 @@ impl Engine {
             let rest = (begin.elapsed() * REST).min(LONGEST_REST);
             applied.next_look = Some(Instant::now() + rest);
         }
-        match applied.firewall.restore().await {
-            Ok(false) => {}
-            Ok(true) => tracing::warn!("somebody had changed the rules; they are made anew"),
-            Err(error) => tracing::error!(%error, "the rules were changed and stay so"),
+        if let Err(error) = self.keep_rules(&mut applied).await {
+            tracing::error!(%error, "the rules were changed and stay so");
         }
         let families = applied.families.clone();
         if let Some(coexist) = self.shared.coexist.as_ref().filter(|_| !families.is_empty()) {
@@ -43,6 +42,23 @@ impl Engine {
             drop(applied);
             coexist.look(&families).await;
         }
+    }
+
+    /// Fails while the rules are known to be gone: a container would reach everything.
+    pub(super) async fn require_rules(&self) -> Result<(), NetworkError> {
+        match self.shared.are_rules_lost.load(Ordering::Relaxed) {
+            true => self.keep_rules(&mut *self.shared.applied.lock().await).await,
+            false => Ok(()),
+        }
+    }
+
+    async fn keep_rules(&self, applied: &mut Applied) -> Result<(), NetworkError> {
+        let restored = applied.firewall.restore().await;
+        self.shared.are_rules_lost.store(restored.is_err(), Ordering::Relaxed);
+        if restored? {
+            tracing::warn!("somebody had changed the rules; they are made anew");
+        }
+        Ok(())
     }
 
     /// Ports that somebody else had are tried again, if their next try is one of now.

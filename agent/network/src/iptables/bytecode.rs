@@ -29,7 +29,7 @@ pub(super) fn is_own_error(family: Family) -> String {
             }
         }
     }
-    let program = bpf::any_of(&[program], 1, 0);
+    let program = bpf::first_of(&[(program, 1)], 0);
     let text =
         program.iter().map(|one| format!("{} 0 {} {}", one.operation, one.if_false, one.argument));
     format!("{},{}", program.len(), text.collect::<Vec<_>>().join(","))

@@ -9,10 +9,11 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use shoal_network::{
-    Desired, Endpoint, Engine, FirewallKind, PortMode, Protocol, PublishedPort, Service,
+    AttachRequest, Desired, Endpoint, Engine, FirewallKind, InterfaceSettings, PortMode, Protocol,
+    PublishedPort, Service,
 };
 
-use crate::lab::{self, FIREWALLS, attach, namespace, network, run, run_in};
+use crate::lab::{self, FIREWALLS, namespace, network, run, run_in};
 
 const SERVICES: u32 = 500;
 const ENDPOINTS: u32 = 5;
@@ -133,12 +134,12 @@ impl Clients {
 
 /// The namespace of all containers whose endpoints are asked has these addresses.
 async fn place(engine: &Engine, namespace: &Path, own: &[Ipv4Addr]) {
-    attach(engine, "all", namespace, own[0]).await;
+    let settings = InterfaceSettings { is_router: true, ..InterfaceSettings::default() };
+    let request = AttachRequest { network: network(), address: own[0], mtu: None, settings };
+    engine.attach("all", namespace, &[request]).await.unwrap();
     let way = run("ip", &["-o", "route", "get", &own[0].to_string()]);
     let mut words = way.split_whitespace().skip_while(|word| *word != "dev");
     let device = words.nth(1).unwrap();
-    // A container sends from one address alone.
-    run("tc", &["qdisc", "delete", "dev", device, "ingress"]);
     for address in &own[1..] {
         let address = format!("{address}/32");
         run("ip", &["route", "add", &address, "dev", device, "scope", "link"]);

@@ -5,7 +5,8 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use nix::ifaddrs::getifaddrs;
-use nix::sys::socket::{MsgFlags, sendto};
+use nix::sys::socket::{MsgFlags, sendto, setsockopt};
+use nix::{libc, setsockopt_impl, sockopt_impl};
 use rustix::net::{AddressFamily, SocketType};
 use shoal_network::{AttachRequest, Desired, InterfaceSettings, Network};
 
@@ -15,13 +16,29 @@ const OWN: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 
+sockopt_impl!(VnetHeader, SetOnly, libc::SOL_PACKET, libc::PACKET_VNET_HDR, bool);
+
 /// Sends a packet of an `EtherType` to a hardware address.
 fn send(host: &Path, link: &'static str, kind: u16, packet: &[u8], to: [u8; 6]) {
-    let frame = [&to[..], &[2, 0, 0, 0, 0, 1], &kind.to_be_bytes(), packet].concat();
+    send_unfinished(host, link, (kind, packet), to, None);
+}
+
+/// The same; `checksum` is the place in the packet where one is still to be put (`struct virtio_net_hdr`).
+fn send_unfinished(
+    host: &Path,
+    link: &'static str,
+    (kind, packet): (u16, &[u8]),
+    to: [u8; 6],
+    checksum: Option<u16>,
+) {
+    let [low, high] = checksum.map_or(0, |at| 14 + at).to_le_bytes();
+    let header = [u8::from(checksum.is_some()), 0, 0, 0, 0, 0, low, high, 0, 0];
+    let frame = [&header[..], &to, &[2, 0, 0, 0, 0, 1], &kind.to_be_bytes(), packet].concat();
     lab::on(host, move || {
         let mut own = getifaddrs().unwrap().filter(|one| one.interface_name == link);
         let link = own.find_map(|one| one.address?.as_link_addr().copied()).unwrap();
         let socket = rustix::net::socket(AddressFamily::PACKET, SocketType::RAW, None).unwrap();
+        setsockopt(&socket, VnetHeader, &true).unwrap();
         sendto(socket.as_raw_fd(), &frame, &link, MsgFlags::empty()).unwrap();
     });
 }
@@ -90,4 +107,31 @@ pub(crate) fn nothing_under_another_address_gets_to_the_hosts_protocols() {
             engine.remove_all().await.unwrap();
         });
     }
+}
+
+pub(crate) fn no_checksum_is_put_where_a_container_says() {
+    let _outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    lab::block_on(async {
+        let engine = lab::engine(FIREWALLS[0], dir.path()).await;
+        engine.apply(&crate::guarded::desired()).await.unwrap();
+        let host = UdpSocket::bind((NODE, 7000)).unwrap();
+        for (is_router, first) in [(true, b"u"), (false, b"w")] {
+            let container = idle();
+            let settings = InterfaceSettings { is_router, ..InterfaceSettings::default() };
+            let request = AttachRequest { network: network(), address: OWN, mtu: None, settings };
+            engine.attach("one", &container, &[request]).await.unwrap();
+            // Unfinished at its port, and whole.
+            for (text, checksum) in [(b'u', Some(22)), (b'w', None)] {
+                let packet = lab::packet(OWN, NODE, [0, 0], &[0, 1, 0x1b, 0x58, 0, 9, 0, 0, text]);
+                send_unfinished(&container, "eth0", (0x0800, &packet), end_towards(OWN), checksum);
+            }
+            assert_eq!(lab::receive(&host).unwrap().0, first, "a router: {is_router}");
+            if is_router {
+                lab::receive(&host).unwrap();
+            }
+            engine.detach("one").await.unwrap();
+        }
+        engine.remove_all().await.unwrap();
+    });
 }

@@ -144,12 +144,15 @@ fn wrapped(from: Ipv4Addr, port: u16) -> Vec<u8> {
     [&[8, 0, 0, 0, 0, 9, 0x49, 0][..], &own, &peer, &[8, 0], &packet].concat()
 }
 
-pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
-    let other = neighbour("up0", "192.0.2");
-    let (own, peer) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
-    let (neighbour, stranger) = (Ipv4Addr::new(10, 64, 0, 77), Ipv4Addr::new(10, 99, 0, 7));
-    let peers = [(peer, Peer { port: 2377, is_silent: false })].into();
-    let overlay = Overlay { own, peers, routes: [(neighbour, peer)].into() };
+const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+const PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
+/// A container there.
+const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 77);
+
+/// With that other node, and a published port that leads to the container's UDP port 53.
+fn with_peer() -> Desired {
+    let peers = [(PEER, Peer { port: 2377, is_silent: false })].into();
+    let overlay = Overlay { own: NODE, peers, routes: [(ELSEWHERE, PEER)].into() };
     let port = PublishedPort {
         protocol: Protocol::Udp,
         target: 53,
@@ -162,6 +165,12 @@ pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
     let service = Service { id: name.clone(), name, ports: vec![port], ..Service::default() };
     let mut desired = Desired { overlay: Some(overlay), services: vec![service], ..desired() };
     desired.containers[0].service = "names".to_owned();
+    desired
+}
+
+pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
+    let other = neighbour("up0", "192.0.2");
+    let (desired, stranger) = (with_peer(), Ipv4Addr::new(10, 99, 0, 7));
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
         lab::block_on(async {
@@ -172,17 +181,51 @@ pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
             let (published, private) = (open(53), open(5432));
             let node = lab::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
             for (from, port) in [(stranger, 5432), (stranger, 53)] {
-                node.send_to(&wrapped(from, port), (own, 2377)).unwrap();
+                node.send_to(&wrapped(from, port), (NODE, 2377)).unwrap();
             }
             assert_eq!(lab::receive(&published).unwrap().1.ip(), stranger, "{kind}");
-            for from in [neighbour, peer] {
-                node.send_to(&wrapped(from, 5432), (own, 2377)).unwrap();
+            for from in [ELSEWHERE, PEER] {
+                node.send_to(&wrapped(from, 5432), (NODE, 2377)).unwrap();
                 assert_eq!(lab::receive(&private).unwrap().1.ip(), from, "{kind}");
             }
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });
     }
+}
+
+/// Not with the one here that has the same address on this node's own network.
+pub(crate) fn flows_from_other_nodes_end_with_their_own_containers() {
+    let other = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    let (subnet, gateway) = ("10.207.0.0/16".parse().unwrap(), Ipv4Addr::new(10, 207, 0, 1));
+    let twin = Ipv4Addr::new(10, 207, 0, 2);
+    let mut desired = with_peer();
+    desired.networks.push(Network { id: Network::OWN.to_owned(), subnet, gateway, ..network() });
+    let mut second = Container { id: "twin".to_owned(), ..desired.containers[0].clone() };
+    second.attachments[0].network = Network::OWN.to_owned();
+    second.attachments[0].address = twin;
+    desired.containers.push(second);
+    lab::block_on(async {
+        let (engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
+        engine.apply(&desired).await.unwrap();
+        let served = lab::on(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
+        let node = lab::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+        for from in [ELSEWHERE, twin] {
+            node.send_to(&wrapped(from, 53), (NODE, 2377)).unwrap();
+            lab::receive(&served).unwrap();
+        }
+        // The twin ends, and the next one here has the address that was elsewhere.
+        desired.containers[1].attachments[0].network = network().id;
+        desired.containers[1].attachments[0].address = ELSEWHERE;
+        desired.overlay.as_mut().unwrap().routes.clear();
+        engine.apply(&desired).await.unwrap();
+        let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+        let is_known = |from| flows.contains(&format!("src={from} "));
+        assert_eq!([ELSEWHERE, twin].map(is_known), [false, true], "{flows}");
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
 }
 
 /// Rules and routes, as far as they are of the engine's making or needed by it.

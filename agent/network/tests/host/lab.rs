@@ -37,6 +37,7 @@ pub(crate) async fn engine(kind: FirewallKind, state: &Path) -> Engine {
         resolv_conf: state.join("resolv.conf"),
         program: "/proc/self/exe".into(),
         firewall: Some(kind),
+        load_classifier: shoal_runtime::load_classifier,
     };
     Engine::open(config).await.unwrap()
 }

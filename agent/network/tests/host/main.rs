@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 21] = [
+const TESTS: [(&str, fn()); 24] = [
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
@@ -41,6 +41,18 @@ const TESTS: [(&str, fn()); 21] = [
     (
         "shadowed::no_flow_of_a_published_port_outlives_either_end",
         shadowed::no_flow_of_a_published_port_outlives_either_end,
+    ),
+    (
+        "forged::no_checksum_is_put_where_a_container_says",
+        forged::no_checksum_is_put_where_a_container_says,
+    ),
+    (
+        "shadowed::no_container_has_others_send_small_pieces_to_its_node",
+        shadowed::no_container_has_others_send_small_pieces_to_its_node,
+    ),
+    (
+        "guarded::flows_from_other_nodes_end_with_their_own_containers",
+        guarded::flows_from_other_nodes_end_with_their_own_containers,
     ),
     ("guarded::no_neighbour_sends_as_a_container", guarded::no_neighbour_sends_as_a_container),
     (
@@ -102,7 +114,7 @@ fn lack() -> Option<String> {
         let mut help = Command::new(program);
         help.arg("--help").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
     };
-    ["ip", "tc", "nsenter", "nft", "iptables", "busybox"]
+    ["ip", "nsenter", "nft", "iptables", "busybox"]
         .into_iter()
         .find(|program| !is_there(program))
         .map(str::to_owned)

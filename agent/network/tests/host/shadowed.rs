@@ -1,6 +1,7 @@
 //! What a container gets by sending from ports and addresses that are not its own.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::path::Path;
 
@@ -12,6 +13,9 @@ use crate::lab::{self, FIREWALLS, attach, idle, neighbour, network, run_in, unti
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 const THIEF: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+/// Codes of ICMP's "destination unreachable".
+const PORT_UNREACHABLE: u8 = 3;
+const FRAGMENTATION_NEEDED: u8 = 4;
 
 /// With UDP ports that lead to the same of the server's.
 fn publishing(ports: &[u16]) -> Desired {
@@ -191,8 +195,8 @@ pub(crate) fn nothing_wrapped_leaves_for_any_port() {
 }
 
 /// "Port unreachable" (RFC 792), of a datagram between these.
-fn error_about(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
-    let mut error = vec![3, 3, 0, 0, 0, 0, 0, 0, 0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0];
+fn error_about(code: u8, from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
+    let mut error = vec![3, code, 0, 0, 0, 0, 2, 88, 0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0];
     error.extend([from, to].iter().flat_map(|end| end.ip().octets()));
     error.extend([from.port(), to.port(), 8, 0].iter().flat_map(|field| field.to_be_bytes()));
     let sum: u32 = error.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum();
@@ -217,7 +221,7 @@ pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
             let host = UdpSocket::bind((NODE, 7777)).unwrap();
             others.send(&[]).unwrap();
             let SocketAddr::V4(client) = lab::receive(&host).unwrap().1 else { panic!("IPv6") };
-            let error = error_about(client, SocketAddrV4::new(NODE, 7777));
+            let error = error_about(PORT_UNREACHABLE, client, SocketAddrV4::new(NODE, 7777));
             raw(&server, ipproto::ICMP).send_to(&error, client).unwrap();
             // Nobody listens there, and its kernel says so.
             let is_refused = || own.send(&[]).is_err();
@@ -227,6 +231,32 @@ pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
             engine.remove_all().await.unwrap();
         });
     }
+}
+
+pub(crate) fn no_container_has_others_send_small_pieces_to_its_node() {
+    let outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    lab::block_on(async {
+        let engine = lab::engine(FIREWALLS[0], dir.path()).await;
+        engine.apply(&publishing(&[5060])).await.unwrap();
+        let (server, client) = (idle(), socket(&outside, 0));
+        attach(&engine, "server", &server, SERVER).await;
+        let served = socket(&server, 5060);
+        client.connect((NODE, 5060)).unwrap();
+        client.send(&[]).unwrap();
+        let SocketAddr::V4(from) = lab::receive(&served).unwrap().1 else { panic!("IPv6") };
+        for code in [FRAGMENTATION_NEEDED, PORT_UNREACHABLE] {
+            let error = error_about(code, from, SocketAddrV4::new(SERVER, 5060));
+            raw(&server, ipproto::ICMP).send_to(&error, from).unwrap();
+        }
+        let told = || client.take_error().unwrap().map(|error| error.kind());
+        until("the second has come", told, |kind| *kind == Some(ErrorKind::ConnectionRefused))
+            .await;
+        let way = lab::on(&outside, || lab::run("ip", &["route", "get", "192.0.2.1"]));
+        assert!(!way.contains("mtu"), "{way}");
+        engine.detach("server").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
 }
 
 /// The kernel lets it pass unchecked, for DHCP. It is of no network, and an answer to it goes to the host's loopback.
