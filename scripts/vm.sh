@@ -70,7 +70,7 @@ ask_docker() {
 
 # A system of busybox, with what the tests need.
 pack_tests() {
-    local containers agents folder program found answers=$dir/answers.json
+    local containers agents network folder program found answers=$dir/answers.json
     local profile=${SHOAL_PROFILE:-debug} optimised=()
     [ "$profile" = debug ] || optimised=(--release)
     need_to_build
@@ -78,6 +78,7 @@ pack_tests() {
     cargo build -q "${optimised[@]}" -p shoal-agent -p shoal-ctl
     containers=$(tests containers)
     agents=$(tests agents)
+    network=$(tests host)
     mkdir -p target/test-images
     # Tests on the host may be reading it.
     examples/hello/image.sh >"$dir/hello.tar" && mv "$dir/hello.tar" target/test-images/
@@ -95,7 +96,7 @@ pack_tests() {
         put "$found" /usr/bin/
     done
     # The cases of the comparison with Docker are written for these, and not for busybox's.
-    for program in awk cat cut date env find grep gzip head id ln ls md5sum mkdir mkfifo mknod od printf readlink rm rmdir \
+    for program in awk cat cut date env find grep gzip head id ln ls md5sum mkdir mkfifo mknod nsenter od printf readlink rm rmdir \
         script sed seq sleep sort stat tail tar timeout touch tr wc xargs; do
         put "$(type -P "$program")" /usr/bin/
     done
@@ -107,6 +108,7 @@ pack_tests() {
     cp target/test-images/hello.tar "$root$PWD/target/test-images/"
     put "$containers" /tests/containers
     put "$agents" /tests/agents
+    put "$network" /tests/network
     cp target/test-images/hello.tar examples/hello/compose.yml "$root/tests/"
     mkdir -p "$root"/etc/apparmor{,.d} && cp -r /etc/apparmor.d/abi "$root/etc/apparmor.d/"
     # The parser says that it is missing, which Docker takes for its version.
