@@ -129,3 +129,42 @@ fn containers_and_clients_meet_in_both_families_on_all_nodes() {
     }
     cluster.managers[0].must(&["service", "rm", "web", "counter"]);
 }
+
+/// As an application does that calls its own public address, behind a proxy that is on its network and on another.
+#[test]
+fn a_published_port_answers_clients_on_all_networks_of_its_container() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let six = format!("[{}]", agent.host.add_ipv6());
+    for network in ["front", "back", "later"] {
+        agent.must(&["network", "create", "--ipv6", network]);
+    }
+    let run = ["run", "-d", "--name", "proxy", "--network", "front", "--network", "back"];
+    agent.must(&[&run[..], &["-p", "8080:80", "busybox", "httpd", "-f", "-h", "/etc"]].concat());
+    agent.must(&["network", "connect", "later", "proxy"]);
+    for network in ["front", "back", "later"] {
+        agent.must(&[
+            "run",
+            "-d",
+            "--name",
+            network,
+            "--network",
+            network,
+            "busybox",
+            "sleep",
+            "1000",
+        ]);
+        for node in [agent.host.address(), &six] {
+            let ask = format!("timeout -s KILL 2 wget -qO- http://{node}:8080/hostname");
+            until(
+                &format!("from {network} by {node}"),
+                || exec(&agent, network, &ask),
+                Option::is_some,
+            );
+        }
+    }
+}

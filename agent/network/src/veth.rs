@@ -8,16 +8,21 @@ use std::path::Path;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use nix::sched::{CloneFlags, setns};
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth};
-use rtnetlink::packet_route::route::{RouteMessage, RouteScope};
+use rtnetlink::packet_route::route::RouteScope;
+use rtnetlink::packet_route::rule::RuleAction;
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 use crate::antispoof::Antispoof;
 use crate::error::NetworkError;
-use crate::link::{add_address, add_route, connect, index};
+use crate::link::{add_address, add_route, connect, exists_already, index};
 use crate::sysctl;
 
 /// The host's address on the link to each container. IPv6 has no way to answer for a whole subnet.
 const ROUTER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+
+/// In a container: an interface's routing table is this and its index, and its rule comes before the main table's.
+const FIRST_TABLE: u32 = 1000;
+const RULE_PRIORITY: u32 = 32_000;
 
 /// One interface that a container is to have.
 #[derive(Debug, Clone)]
@@ -171,18 +176,52 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
         let default = interface.default_second.then(|| by_router(device, None));
         for route in [Some(subnet), default].into_iter().flatten() {
             let what = format!("routes of IPv6 on {}", interface.inner);
-            add_route(&handle, route).await.map_err(NetworkError::netlink(what))?;
+            add_route(&handle, route.build()).await.map_err(NetworkError::netlink(what))?;
         }
+    }
+    answer_by_the_way_out(&handle, interfaces).await
+}
+
+/// Published ports lead to a container's address on the network with its way out, also for a client on another of its
+/// networks. The answers leave by the interface that has that address: no other link takes them.
+async fn answer_by_the_way_out(
+    handle: &Handle,
+    interfaces: &[Interface],
+) -> Result<(), NetworkError> {
+    let way_out = interfaces.iter().find_map(|one| Some((one, one.default_via?)));
+    let Some((own, gateway)) = way_out else { return Ok(()) };
+    let what = || NetworkError::netlink(format!("route the answers of {}", own.inner));
+    let device = index(&own.inner)?;
+    let table = FIRST_TABLE + device;
+    let rule =
+        || handle.rule().add().table_id(table).priority(RULE_PRIORITY).action(RuleAction::ToTable);
+    let unless_there = |added: Result<(), _>| match added {
+        Err(error) if exists_already(&error) => Ok(()),
+        added => added.map_err(what()),
+    };
+    for other in interfaces.iter().filter(|other| other.inner != own.inner) {
+        let subnet = Ipv4Net::new_assert(other.address, other.prefix_length).network();
+        let route = RouteMessageBuilder::<Ipv4Addr>::new()
+            .destination_prefix(subnet, other.prefix_length)
+            .gateway(gateway)
+            .output_interface(device)
+            .table_id(table);
+        add_route(handle, route.build()).await.map_err(what())?;
+        unless_there(rule().v4().source_prefix(own.address, 32).execute().await)?;
+        let (Some(second), Some(subnet)) = (own.second, other.second) else { continue };
+        let route = by_router(device, Some(subnet.trunc())).table_id(table);
+        add_route(handle, route.build()).await.map_err(what())?;
+        unless_there(rule().v6().source_prefix(second.addr(), 128).execute().await)?;
     }
     Ok(())
 }
 
 /// To there, or to everywhere.
-fn by_router(device: u32, to: Option<Ipv6Net>) -> RouteMessage {
+fn by_router(device: u32, to: Option<Ipv6Net>) -> RouteMessageBuilder<Ipv6Addr> {
     let mut route =
         RouteMessageBuilder::<Ipv6Addr>::new().gateway(ROUTER).output_interface(device).onlink();
     if let Some(to) = to {
         route = route.destination_prefix(to.addr(), to.prefix_len());
     }
-    route.build()
+    route
 }
