@@ -35,15 +35,19 @@ const MASKED: [&str; 12] = [
     "/sys/devices/virtual/powercap",
     "/sys/firmware",
 ];
-/// Hidden too: the rest of what procfs tells its root alone. It is of the host's memory, page by page and object by object,
-/// by which a process follows what others do, and aims at the kernel's heap.
-const HOSTS_MEMORY: [&str; 6] = [
+/// Hidden too: what tells root of the host's memory, page by page and object by object, and the interrupts' counts in
+/// their other place. By those a process follows what others do, and aims at the kernel's heap.
+const ALSO_MASKED: [&str; 10] = [
     "/proc/kpagecgroup",
     "/proc/kpagecount",
     "/proc/kpageflags",
     "/proc/pagetypeinfo",
     "/proc/slabinfo",
     "/proc/vmallocinfo",
+    "/sys/kernel/irq",
+    "/sys/kernel/mm/damon",
+    "/sys/kernel/mm/page_idle",
+    "/sys/kernel/slab",
 ];
 /// Write-protected on every host (Docker's list; see [`read_only`] for the rest of it).
 const READ_ONLY: [&str; 5] =
@@ -253,7 +257,7 @@ fn masked() -> Vec<String> {
     let mut counts: Vec<String> =
         counts.filter_map(|path| path.to_str().map(str::to_owned)).collect();
     counts.sort();
-    MASKED.into_iter().chain(HOSTS_MEMORY).map(str::to_owned).chain(counts).collect()
+    MASKED.into_iter().chain(ALSO_MASKED).map(str::to_owned).chain(counts).collect()
 }
 
 /// What is write-protected on this host: all of procfs that is no process's. The kernel has each of those files once,
@@ -275,7 +279,7 @@ fn read_only(confined_by: &AppArmor) -> Vec<String> {
         }
         let path = format!("/proc/{name}");
         let is_own = !name.starts_with('.') && entry.file_type() != FileType::Symlink;
-        if is_own && !MASKED.iter().chain(&HOSTS_MEMORY).any(|hidden| *hidden == path) {
+        if is_own && !MASKED.iter().chain(&ALSO_MASKED).any(|hidden| *hidden == path) {
             paths.insert(path);
         }
     }

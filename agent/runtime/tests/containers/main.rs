@@ -376,6 +376,8 @@ fn what_tells_of_the_host_is_hidden(fixture: &Fixture) {
         "/sys/devices/virtual/powercap",
         "/sys/devices/system/cpu/cpu0/thermal_throttle",
         "/sys/firmware",
+        "/sys/kernel/irq",
+        "/sys/kernel/slab",
     ];
     let line =
         format!("for path in {}; do ls -A $path; cat $path; done 2>/dev/null", kept.join(" "));
