@@ -277,4 +277,9 @@ fn strangers_get_nothing() {
     }
     assert_eq!(ask(&agent, "ann:guess", "GET", "/v2/", &[]).0, 429);
     assert_eq!(ask(&agent, "ann:pass", "GET", "/v2/", &[]).0, 200);
+    // Which tells who goes on from there that he has guessed it, and so not for long.
+    for _ in 0..100 {
+        ask(&agent, "ann:guess", "GET", "/v2/", &[]);
+    }
+    assert_eq!(ask(&agent, "ann:pass", "GET", "/v2/", &[]).0, 429);
 }

@@ -1,6 +1,6 @@
 //! Who may pull and push. Anybody can try passwords, and to check one takes a tenth of a second on purpose: one is
 //! checked at a time, many wrong ones make wait where they come from and whose they are to be, and what was right is
-//! known again at once.
+//! known again at once, from where it has come. That tells a right one from a wrong one for nothing, so it has its limit too.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use ring::hmac;
 use ring::rand::SystemRandom;
-use shoal_core::store::{Payload, Store};
+use shoal_core::store::Store;
 use shoal_proto::v1::PayloadKind;
 use shoal_proto::{NodeId, PayloadId, password};
 use tokio::sync::Semaphore;
@@ -24,6 +24,8 @@ use super::refusal::Refusal;
 const WINDOW: Duration = Duration::from_secs(60);
 /// The longest wait for one's turn.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// Who goes on trying while he waits has so many times his tries, before those wait too whose logins from there are known.
+const PERSISTENCE: u32 = 10;
 /// Suspects, and logins, that are remembered.
 const MOST: usize = 4096;
 /// Checked for users that there are not, so that nobody can tell.
@@ -71,15 +73,21 @@ impl Suspect {
     }
 }
 
+/// By their marks, which version of a user's password they were right for.
+type Logins = BTreeMap<Vec<u8>, PayloadId>;
+
 pub(super) struct Users {
     /// What logins are remembered by; of this process alone.
     key: hmac::Key,
-    /// By that, which version of a user's password they were right for.
-    right: Mutex<BTreeMap<Vec<u8>, PayloadId>>,
-    /// How many wrong ones have come, and since when.
-    wrong: Mutex<BTreeMap<Suspect, (u32, Instant)>>,
-    turn: Semaphore,
+    /// By where they have come from.
+    right: Mutex<BTreeMap<Vec<Suspect>, Logins>>,
+    wrong: Arc<Wrong>,
+    turn: Arc<Semaphore>,
 }
+
+/// How many wrong passwords have come, and since when.
+#[derive(Default)]
+struct Wrong(Mutex<BTreeMap<Suspect, (u32, Instant)>>);
 
 /// What a request says of whom it is from (RFC 7617). None: nothing.
 pub(super) fn login(headers: &HeaderMap) -> Result<Option<Login>, Refusal> {
@@ -100,8 +108,8 @@ impl Users {
         Self {
             key: key.expect("the system has randomness"),
             right: Mutex::default(),
-            wrong: Mutex::default(),
-            turn: Semaphore::new(1),
+            wrong: Arc::default(),
+            turn: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -109,28 +117,31 @@ impl Users {
         &self,
         store: &Store,
         login: Login,
-        mut suspects: Vec<Suspect>,
+        from: Vec<Suspect>,
     ) -> Result<User, Refusal> {
         let kept = store.newest_payload(PayloadKind::RegistryUser, &login.name);
-        let mark = hmac::sign(&self.key, format!("{}:{}", login.name, login.password).as_bytes());
-        let mark = mark.as_ref().to_vec();
-        let is_known = |kept: &Arc<Payload>| lock(&self.right).get(&mark) == Some(&kept.id);
-        if !kept.is_some_and(is_known) {
+        self.wrong.look(&from, PERSISTENCE)?;
+        let whole = format!("{}:{}", login.name, login.password);
+        let mark = hmac::sign(&self.key, whole.as_bytes()).as_ref().to_vec();
+        let known = lock(&self.right).get(&from).map(|logins| logins.get(&mark).copied());
+        if kept.is_none_or(|kept| known != Some(Some(kept.id))) {
+            let mut suspects = from.clone();
             // Of a name that is longer than any, the beginning does.
             suspects.push(Suspect::User(login.name.chars().take(100).collect()));
-            self.look(&suspects)?;
+            if let Err(barred) = self.wrong.look(&suspects, 1) {
+                if known.is_some() {
+                    self.wrong.note(from);
+                }
+                return Err(barred);
+            }
             let text = kept.and_then(|kept| String::from_utf8(kept.data.to_vec()).ok());
-            let text = text.unwrap_or_else(|| NOBODY.to_owned());
-            let is_right = self.verify(login.password, text).await?;
-            let Some(kept) = kept.filter(|_| is_right) else {
-                self.note_wrong(suspects);
-                return Err(Refusal::WrongLogin);
-            };
+            let is_right = self.verify(login.password, text, suspects).await?;
+            let kept = kept.filter(|_| is_right).ok_or(Refusal::WrongLogin)?;
             let mut right = lock(&self.right);
-            if right.len() >= MOST {
+            if right.values().map(Logins::len).sum::<usize>() >= MOST {
                 right.clear();
             }
-            right.insert(mark, kept.id);
+            right.entry(from).or_default().insert(mark, kept.id);
         }
         let kept = kept.ok_or(Refusal::WrongLogin)?;
         let right = match kept.spec.labels.get("rights").map(String::as_str) {
@@ -140,18 +151,37 @@ impl Users {
         Ok(User { name: login.name, right })
     }
 
-    async fn verify(&self, password: String, kept: String) -> Result<bool, Refusal> {
-        let turn = tokio::time::timeout(PATIENCE, self.turn.acquire()).await;
-        let _turn = turn.map_err(|_| Refusal::Busy)?;
-        let checked = tokio::task::spawn_blocking(move || password::is(&password, &kept)).await;
-        Ok(checked.unwrap_or(false))
+    /// It keeps its turn, and counts, also where who has asked hangs up.
+    async fn verify(
+        &self,
+        password: String,
+        kept: Option<String>,
+        suspects: Vec<Suspect>,
+    ) -> Result<bool, Refusal> {
+        let turn = tokio::time::timeout(PATIENCE, Arc::clone(&self.turn).acquire_owned()).await;
+        let turn = turn.map_err(|_| Refusal::Busy)?;
+        // Those before it in the line may have been his.
+        self.wrong.look(&suspects, 1)?;
+        let wrong = Arc::clone(&self.wrong);
+        let check = move || {
+            let is_right =
+                password::is(&password, kept.as_deref().unwrap_or(NOBODY)) && kept.is_some();
+            if !is_right {
+                wrong.note(suspects);
+            }
+            drop(turn);
+            is_right
+        };
+        Ok(tokio::task::spawn_blocking(check).await.unwrap_or(false))
     }
+}
 
-    /// Whether they may try.
-    fn look(&self, suspects: &[Suspect]) -> Result<(), Refusal> {
-        let wrong = lock(&self.wrong);
+impl Wrong {
+    /// Whether they may try, who have so many times their tries.
+    fn look(&self, suspects: &[Suspect], times: u32) -> Result<(), Refusal> {
+        let wrong = lock(&self.0);
         let is_barred = |suspect: &Suspect| match wrong.get(suspect) {
-            Some((count, since)) => *count >= suspect.tries() && since.elapsed() < WINDOW,
+            Some((count, since)) => *count >= times * suspect.tries() && since.elapsed() < WINDOW,
             None => false,
         };
         match suspects.iter().any(is_barred) {
@@ -160,8 +190,8 @@ impl Users {
         }
     }
 
-    fn note_wrong(&self, suspects: Vec<Suspect>) {
-        let mut wrong = lock(&self.wrong);
+    fn note(&self, suspects: Vec<Suspect>) {
+        let mut wrong = lock(&self.0);
         wrong.retain(|_, (_, since)| since.elapsed() < WINDOW);
         if wrong.len() >= MOST {
             wrong.clear();
@@ -178,6 +208,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
     use http::HeaderValue;
 
     use super::*;
@@ -202,12 +233,22 @@ mod tests {
         let [thief, other] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
         let thief = || vec![Suspect::Address(thief)];
         for _ in 0..10 {
-            users.note_wrong(thief());
+            users.wrong.note(thief());
         }
         let login = || Login { name: "ann".to_owned(), password: "x".to_owned() };
         assert!(matches!(users.check(&store, login(), thief()).await, Err(Refusal::Barred)));
         let other = vec![Suspect::Address(other)];
         assert!(matches!(users.check(&store, login(), other).await, Err(Refusal::WrongLogin)));
+    }
+
+    #[tokio::test]
+    async fn who_hangs_up_has_tried_all_the_same() {
+        let (users, store) = (Users::new(), Store::default());
+        let thief = Suspect::Address([192, 0, 2, 1].into());
+        let login = Login { name: "ann".to_owned(), password: "x".to_owned() };
+        let _ = users.check(&store, login, vec![thief.clone()]).now_or_never();
+        let _turn = users.turn.acquire().await.unwrap();
+        assert_eq!(lock(&users.wrong.0).get(&thief).map(|(count, _)| *count), Some(1));
     }
 
     /// As a node's certificate in wrong hands can.
@@ -219,7 +260,7 @@ mod tests {
         for last in 0..20 {
             let mut suspects = from(last);
             suspects.push(Suspect::User("ann".to_owned()));
-            users.note_wrong(suspects);
+            users.wrong.note(suspects);
         }
         let login = |name: &str| Login { name: name.to_owned(), password: "x".to_owned() };
         let ann = users.check(&store, login("ann"), from(100)).await;
@@ -227,7 +268,7 @@ mod tests {
         let bob = users.check(&store, login("bob"), from(100)).await;
         assert!(matches!(bob, Err(Refusal::WrongLogin)));
         for last in 101..181 {
-            users.note_wrong(from(last));
+            users.wrong.note(from(last));
         }
         let bob = users.check(&store, login("bob"), from(200)).await;
         assert!(matches!(bob, Err(Refusal::Barred)), "nor another name");

@@ -1,14 +1,18 @@
 //! A connection over TLS. One whose other end has shown no certificate lasts for a while only, and there
-//! are a few of them at a time: anybody can open one.
+//! are a few of them at a time: anybody can open one. A worker has a few too: each may hold what was sent and not read.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use shoal_manager::ca::peer_identity;
+use shoal_proto::NodeId;
+use shoal_proto::v1::NodeRole;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Timeout;
@@ -25,9 +29,14 @@ const STRANGERS_STAY: Duration = Duration::from_secs(30);
 /// What he sends for that is some thousand bytes; a server keeps all that it is sent until a request is whole.
 const STRANGERS_BYTES: usize = 256 << 10;
 
+/// Of one worker, which needs a handful: for its session, for layers, for the registry.
+const WORKERS_EACH: usize = 32;
+
 pub(super) struct Connection {
     stream: TlsStream<TcpStream>,
     stranger: Option<Stranger>,
+    /// Counts for its worker as long as it is there.
+    _worker: Option<Arc<NodeId>>,
 }
 
 struct Stranger {
@@ -63,11 +72,39 @@ impl Strangers {
     }
 }
 
+/// Those that have connections. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct Workers(Arc<Mutex<BTreeMap<NodeId, Weak<NodeId>>>>);
+
+impl Workers {
+    /// None where it has as many as it may.
+    fn admit(&self, node: NodeId) -> Option<Arc<NodeId>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = all.get(&node).and_then(Weak::upgrade) {
+            return Some(known).filter(|known| Arc::strong_count(known) <= WORKERS_EACH);
+        }
+        all.retain(|_, connections| connections.strong_count() > 0);
+        let first = Arc::new(node);
+        all.insert(node, Arc::downgrade(&first));
+        Some(first)
+    }
+}
+
 impl Connection {
-    pub(super) fn of(stream: TlsStream<TcpStream>, address: IpAddr, strangers: &Strangers) -> Self {
-        let is_known = stream.get_ref().1.peer_certificates().is_some_and(|all| !all.is_empty());
-        let stranger = (!is_known).then(|| strangers.admit(address));
-        Self { stream, stranger }
+    /// None for one too many of a worker's.
+    pub(super) fn of(
+        stream: TlsStream<TcpStream>,
+        address: IpAddr,
+        strangers: &Strangers,
+        workers: &Workers,
+    ) -> Option<Self> {
+        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let (stranger, worker) = match shown.and_then(|shown| peer_identity(shown).ok()) {
+            None => (Some(strangers.admit(address)), None),
+            Some(known) if known.role == NodeRole::Manager => (None, None),
+            Some(known) => (None, Some(workers.admit(known.node)?)),
+        };
+        Some(Self { stream, stranger, _worker: worker })
     }
 }
 
@@ -124,6 +161,18 @@ impl AsyncWrite for Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_worker_has_so_many_connections_at_a_time() {
+        let workers = Workers::default();
+        let [greedy, honest] = [1, 2].map(NodeId::from_bits);
+        let mut held: Vec<_> =
+            (0..2 * WORKERS_EACH).filter_map(|_| workers.admit(greedy)).collect();
+        assert_eq!(held.len(), WORKERS_EACH);
+        assert!(workers.admit(honest).is_some());
+        held.pop();
+        assert!(workers.admit(greedy).is_some());
+    }
 
     #[tokio::test]
     async fn who_holds_all_places_loses_one_to_who_comes_from_elsewhere() {

@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::connection::{Connection, Strangers};
+use super::connection::{Connection, Strangers, Workers};
 use super::places::Places;
 
 /// Connections that have come and are not served yet.
@@ -34,7 +34,7 @@ pub(super) fn connections(
         let mut certificates = credentials.watch();
         let mut acceptor = acceptor(&credentials.current());
         let mut under_way = Places::new(MOST);
-        let strangers = Strangers::default();
+        let (strangers, workers) = (Strangers::default(), Workers::default());
         loop {
             let connection = tokio::select! {
                 connection = listener.accept() => connection,
@@ -55,13 +55,16 @@ pub(super) fn connections(
                     continue;
                 }
             };
-            let (accepted, strangers) = (accepted.clone(), strangers.clone());
+            let (accepted, strangers, workers) =
+                (accepted.clone(), strangers.clone(), workers.clone());
             let shake = tokio::spawn(async move {
                 // Small messages of both sides must not wait for each other.
                 let _ = connection.set_nodelay(true);
                 let shaken = tokio::time::timeout(LIMIT, acceptor.accept(connection)).await;
-                if let Ok(Ok(connection)) = shaken {
-                    let connection = Connection::of(connection, sender, &strangers);
+                if let Ok(Ok(connection)) = shaken
+                    && let Some(connection) =
+                        Connection::of(connection, sender, &strangers, &workers)
+                {
                     // The server has stopped: so has the connection.
                     let _ = accepted.send(Ok(connection)).await;
                 }

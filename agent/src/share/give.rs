@@ -16,6 +16,9 @@ use tower::ServiceExt;
 
 use crate::api::caller;
 
+/// Bytes. It names a digest and a place; room for all that it says it has is set aside before it has come.
+const LONGEST_REQUEST: usize = 1 << 10;
+
 /// Clones share it.
 #[derive(Clone)]
 pub(crate) struct Giver {
@@ -41,7 +44,8 @@ impl Giver {
             Ok(node) => request.extensions_mut().insert(node),
             Err(status) => return status.into_http(),
         };
-        let mut answer = match BlobsServer::new(self).oneshot(request).await {
+        let server = BlobsServer::new(self).max_decoding_message_size(LONGEST_REQUEST);
+        let mut answer = match server.oneshot(request).await {
             Ok(answer) => answer,
             Err(never) => match never {},
         };
