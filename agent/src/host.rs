@@ -92,10 +92,14 @@ fn line(path: &str) -> String {
 }
 
 /// What the kernel has one count of for the machine or for root, with defaults for a machine without containers:
-/// slots for asynchronous I/O, which databases ask for, and instances of inotify. What they take of memory is
+/// slots for asynchronous I/O, which databases ask for, instances of inotify, and watches of epoll, without which the
+/// agent and the proxy serve nobody. What they take of memory is
 /// counted for the container.
-const COUNTS: [(&str, u64); 2] =
-    [("/proc/sys/fs/aio-max-nr", 1 << 20), ("/proc/sys/fs/inotify/max_user_instances", 8192)];
+const COUNTS: [(&str, u64); 3] = [
+    ("/proc/sys/fs/aio-max-nr", 1 << 20),
+    ("/proc/sys/fs/inotify/max_user_instances", 8192),
+    ("/proc/sys/fs/epoll/max_user_watches", 1 << 30),
+];
 
 /// Raises those that are lower.
 pub(crate) fn make_room() {

@@ -37,7 +37,9 @@ impl Assignments {
         let tasks: BTreeMap<TaskId, Arc<Task>> =
             store.node_tasks(node).map(|task| (task.id, Arc::clone(task))).collect();
         let live = tasks.values().filter(|task| task.holds_resources());
-        let logins = live.clone().filter_map(|task| store.service(task.service)?.login);
+        // A service's login changes under its tasks: a node that never says that its task has stopped would get each new one.
+        let wanted = live.clone().filter(|task| task.desired <= TaskState::Running);
+        let logins = wanted.filter_map(|task| store.service(task.service)?.login);
         let used = live.flat_map(|task| &task.spec.container).flat_map(|one| &one.payloads);
         let used = used.filter_map(|used| used.payload_id.parse().ok());
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));

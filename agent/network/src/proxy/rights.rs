@@ -19,8 +19,8 @@ const LAST_BITS: u32 = 27;
 /// the kernel has not, which libraries know how to go on without.
 const CALLS: &str = include_str!("seccomp.json");
 
-/// Another one each time, which nobody guesses. Containers may take any number, and so use up what the kernel counts
-/// for it: watches of epoll, pages of pipes, descriptors on their way through sockets.
+/// Another one each time, which no container has by chance. One may find it out and take it, and so use up what the kernel
+/// counts for it: pages of pipes, descriptors on their way through sockets.
 pub(super) fn unknown_user() -> Uid {
     let random = RandomState::new().hash_one(0) as u32;
     Uid::from_raw(UNUSED | (random >> (u32::BITS - LAST_BITS)))

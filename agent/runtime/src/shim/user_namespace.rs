@@ -71,11 +71,11 @@ fn be_in_it(mut parent: UnixStream, owner: u32, namespaces: u64) -> ! {
     sys::exit_now(0)
 }
 
-/// One of a range's users, whom nobody can guess.
+/// One of a range's users, whom no other container has by chance.
 ///
 /// Who makes a user namespace has all rights over it, and so has everybody else of his number outside (user_
 /// namespaces(7)). What is used up in it is counted for that number too: instances of inotify, queues, signals. Root in a
-/// container without a namespace can take any number that he knows.
+/// container without a namespace can take any number, and find this one by trying.
 fn any(range: IdRange) -> u32 {
     let random = RandomState::new().build_hasher().finish();
     range.uid + (random % u64::from(range.count)) as u32

@@ -1,14 +1,15 @@
 //! What a node is told.
 
 use shoal_proto::v1::assignment_change::Change;
-use shoal_proto::v1::{PortSpec, PublishMode, TaskState};
-use shoal_proto::{NodeId, TaskId};
+use shoal_proto::v1::{PayloadKind, PayloadSpec, PortSpec, PublishMode, TaskState};
+use shoal_proto::{NodeId, PayloadId, TaskId};
 
 use super::Assignments;
 use crate::catalog::Catalog;
-use crate::store::Task;
+use crate::store::{Meta, Payload, Service, Task};
 use crate::testing::{
-    Agent, Cluster, at_work, lone, network, port, reachable, spec_of, task_spec_of,
+    Agent, Cluster, at_work, lone, network, placed, port, reachable, service, spec_of, task,
+    task_spec_of,
 };
 
 const HERE: NodeId = NodeId::from_bits(1);
@@ -40,6 +41,27 @@ fn a_node_is_told_of_single_containers_on_the_networks_that_it_has() {
     assert_eq!(told(1), (1, vec!["c1".to_owned(), "c2".to_owned()]));
     assert_eq!(told(2), (2, ["c1", "c2", "c3"].map(str::to_owned).to_vec()));
     assert_eq!(told(3), (0, vec![]));
+}
+
+#[test]
+fn a_node_has_a_services_login_no_longer_than_it_is_to_run_it() {
+    let mut cluster = Cluster::default();
+    let (id, kind) = (PayloadId::from_bits(1), PayloadKind::ServiceLogin.into());
+    let spec = PayloadSpec { kind, name: "registry".to_owned(), ..PayloadSpec::default() }.into();
+    cluster.put(Payload {
+        id,
+        meta: Meta::default(),
+        spec,
+        number: 1,
+        data: [1].into(),
+        stack: None,
+    });
+    let web = Service { login: Some(id), ..service(1, "web", 1) };
+    cluster.put(web.clone());
+    for (desired, logins) in [(TaskState::Running, 1), (TaskState::Shutdown, 0)] {
+        cluster.put(Task { desired, ..placed(task(1, &web, 1), 1, TaskState::Running) });
+        assert_eq!(assigned(&cluster, HERE).own.payloads.len(), logins, "{desired:?}");
+    }
 }
 
 /// Names of the networks and services that the node is told of, and the number of its tasks.

@@ -72,7 +72,8 @@ impl Agent {
         let services: Vec<_> = store.services().filter(can_reach).collect();
         let used = live().flat_map(|task| &task.spec.container).flat_map(|one| &one.payloads);
         let used = used.filter_map(|used| used.payload_id.parse().ok());
-        let logins = live().filter_map(|task| store.service(task.service)?.login);
+        let wanted = live().filter(|task| task.desired <= v1::TaskState::Running);
+        let logins = wanted.filter_map(|task| store.service(task.service)?.login);
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));
         let logins = store.payloads().filter(|one| one.kind() == PayloadKind::Login);
         let payloads = payloads.chain(logins);
