@@ -101,12 +101,11 @@ async fn ask(
     // The root is not known yet: whatever is shown is taken, and nothing is said to it.
     let stranger = connect_to_anyone(address).await?;
     let root = NodeCaClient::new(stranger).get_root(GetRootRequest {}).await.map_err(words)?;
-    let root = root.into_inner().root_pem;
-    token.check_root(&root)?;
+    let root = token.root(&root.into_inner().root_pem)?;
     // From here on only whoever has a certificate of that root is talked to.
     let channel = connect(address, manager_client(&root)).await?;
     let issued = request(channel, &token.to_string(), name, own_address, None).await?;
-    token.check_root(issued.certificate.roots_pem())?;
+    token.root(issued.certificate.roots_pem())?;
     Ok(issued)
 }
 

@@ -314,7 +314,17 @@ async fn while_the_root_is_replaced_nodes_of_neighbouring_steps_accept_each_othe
     }
     assert!(!reaches(after, trusted).await, "the old root is worth nothing at the end");
     let token = JoinToken::new(ClusterCa::of(&rotation()[0]).unwrap().root_pem(), "abc").unwrap();
-    assert!(token.check_root(&after.roots_pem).is_err());
+    assert!(token.root(&after.roots_pem).is_err());
+}
+
+#[test]
+fn a_token_trusts_its_own_root_and_none_beside_it() {
+    let root = || ClusterCa::make_root(CLUSTER, SystemTime::now()).unwrap().cert_pem;
+    let (own, impostors) = (root(), root());
+    let token = JoinToken::new(&own, "abc").unwrap();
+    for shown in [format!("{own}{impostors}"), format!("{impostors}{own}")] {
+        assert_eq!(ca_digests(&token.root(&shown).unwrap()), ca_digests(&own));
+    }
 }
 
 #[test]

@@ -5,6 +5,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use sha2::{Digest, Sha256};
 use x509_parser::pem::{Pem, parse_x509_pem};
 
@@ -52,17 +54,19 @@ impl JoinToken {
         &self.secret
     }
 
-    /// Whether the root that the token pins is among these.
+    /// The root that the token pins, out of these, as PEM. Nothing else of them is to be trusted: anybody can have that one
+    /// from the cluster, and put his own beside it.
     ///
     /// # Errors
-    /// It is not, or they can't be read.
-    pub fn check_root(&self, roots_pem: &str) -> Result<(), TokenError> {
+    /// It is not among them, or they can't be read.
+    pub fn root(&self, roots_pem: &str) -> Result<String, TokenError> {
         // The first tells what is wrong with it.
         digest(roots_pem)?;
-        match ca_digests(roots_pem).contains(&self.digest) {
-            true => Ok(()),
-            false => Err(TokenError::OtherRoot),
-        }
+        let mut roots = Pem::iter_from_buffer(roots_pem.as_bytes()).filter_map(Result::ok);
+        let pinned = roots.find(|root| hex_digest(&root.contents) == self.digest);
+        // Written anew: another reader might find more in the text than this one has.
+        let text = BASE64.encode(pinned.ok_or(TokenError::OtherRoot)?.contents);
+        Ok(format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"))
     }
 }
 
