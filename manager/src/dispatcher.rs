@@ -3,6 +3,7 @@
 mod calls;
 mod feed;
 mod images;
+mod messages;
 mod reports;
 mod session;
 mod standing;
@@ -294,7 +295,7 @@ fn not_placed(error: PlaceError) -> Status {
         PlaceError::Lookup(LookupError::Ambiguous { .. } | LookupError::Several { .. })
         | PlaceError::Twice { .. }
         | PlaceError::Names => Status::invalid_argument(message),
-        PlaceError::TooMany => Status::resource_exhausted(message),
+        PlaceError::TooMany | PlaceError::TooManyNames => Status::resource_exhausted(message),
         PlaceError::Foreign { .. } => Status::permission_denied(message),
         PlaceError::NotAttachable { .. } | PlaceError::Address { .. } => {
             Status::failed_precondition(message)

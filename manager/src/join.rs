@@ -28,7 +28,7 @@ use crate::read::{self, no_leader};
 use crate::throttle::Throttle;
 
 /// Bytes of a request of one who has shown nothing yet.
-pub(crate) const MAX_REQUEST: usize = 64 << 10;
+pub(crate) const MAX_REQUEST: usize = 8 << 10;
 /// On a request that another manager has passed on.
 const PASSED_ON: &str = "shoal-passed-on";
 /// What a certificate costs whoever asks for it ([`shoal_core::rate`]): a hundred at once, then 20 a second.

@@ -6,11 +6,12 @@ use std::str::FromStr;
 
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
-use shoal_image::{Image, ImageError, Logins, Platform, Reference};
+use shoal_image::{Digest, Image, ImageError, Logins, Platform, Reference};
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::spec;
 
 use super::mounts::wanted;
+use crate::host;
 use crate::node::{Node, Volumes};
 
 /// Digits of an id as lists show it.
@@ -25,10 +26,17 @@ pub(crate) fn mounted(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
 /// The image on this node that a spec means. A short name like `db` is not the start of an id there: an image's maker
 /// can choose that.
 pub(crate) async fn here(node: &Node, name: &str) -> Result<Option<Image>, ImageError> {
-    match name.len() < SHORT_ID && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        true => node.images.resolve(&format!("{name}:latest")).await,
-        false => node.images.resolve(name).await,
-    }
+    let found = match name.len() < SHORT_ID && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        true => node.images.resolve(&format!("{name}:latest")).await?,
+        false => node.images.resolve(name).await?,
+    };
+    Ok(found.filter(|image| !is_wrong_one(name, &image.manifest_digest, &image.platform)))
+}
+
+/// Whether a name has the digest of an index, and that image of it is for another platform: a build may have fetched it.
+fn is_wrong_one(name: &str, manifest: &Digest, platform: &Platform) -> bool {
+    let is_of_index = |name: Reference| name.digest().is_some_and(|digest| digest != manifest);
+    name.parse().is_ok_and(is_of_index) && host::platform().rank(platform).is_none()
 }
 
 /// An image that is here, or that its registry has.
@@ -83,4 +91,20 @@ pub(super) fn mount(node: &Node, container: &str, mount: &Mount) -> Result<OciMo
     let layers = layers.ok_or_else(|| format!("the mounted image {} is gone", mount.source))?;
     let built = spec::image(&mount.source, &layers, &mount.subpath, Path::new(&mount.target));
     built.map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_digest_of_an_index_means_no_image_of_another_platform() {
+        let (index, manifest) = (Digest::of(b"index"), Digest::of(b"manifest"));
+        let other = "linux/s390x".parse().unwrap();
+        assert!(is_wrong_one(&format!("db:1@{index}"), &manifest, &other));
+        assert!(!is_wrong_one(&format!("db:1@{index}"), &manifest, &Platform::host()));
+        for meant in [format!("db@{manifest}"), "db:1".to_owned()] {
+            assert!(!is_wrong_one(&meant, &manifest, &other), "{meant}");
+        }
+    }
 }

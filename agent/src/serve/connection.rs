@@ -10,11 +10,15 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use shoal_manager::ca::peer_identity;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use rustls::pki_types::CertificateDer;
+use shoal_manager::ca::{NodeCertificate, peer_identity};
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::Timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
@@ -35,6 +39,8 @@ const WORKERS_EACH: usize = 32;
 pub(super) struct Connection {
     stream: TlsStream<TcpStream>,
     stranger: Option<Stranger>,
+    /// Of a node's: ends when the root of its certificate is replaced.
+    trusted: Option<BoxFuture<'static, ()>>,
     /// Counts for its worker as long as it is there.
     _worker: Option<Arc<NodeId>>,
 }
@@ -97,6 +103,7 @@ impl Connection {
         address: IpAddr,
         strangers: &Strangers,
         workers: &Workers,
+        own: watch::Receiver<NodeCertificate>,
     ) -> Option<Self> {
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let (stranger, worker) = match shown.and_then(|shown| peer_identity(shown).ok()) {
@@ -104,7 +111,29 @@ impl Connection {
             Some(known) if known.role == NodeRole::Manager => (None, None),
             Some(known) => (None, Some(workers.admit(known.node)?)),
         };
-        Some(Self { stream, stranger, _worker: worker })
+        let shown = stream.get_ref().1.peer_certificates().filter(|_| stranger.is_none());
+        let trusted = shown.map(|shown| while_trusted(shown.to_vec(), own).boxed());
+        Some(Self { stream, stranger, trusted, _worker: worker })
+    }
+}
+
+/// A root is replaced when its key may be in other hands: who has come in by it does not stay.
+async fn while_trusted(
+    shown: Vec<CertificateDer<'static>>,
+    mut own: watch::Receiver<NodeCertificate>,
+) {
+    let mut before = own.borrow_and_update().clone();
+    // It may have been replaced during the handshake.
+    let mut is_trusted = before.lets_in(&shown);
+    while is_trusted {
+        if own.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+        let now = own.borrow_and_update().clone();
+        let roots = now.trusted_roots();
+        is_trusted =
+            before.trusted_roots().iter().all(|root| roots.contains(root)) || now.lets_in(&shown);
+        before = now;
     }
 }
 
@@ -127,6 +156,13 @@ impl AsyncRead for Connection {
             && stranger.until.as_mut().poll(context).is_ready()
         {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        if let Some(trusted) = &mut self.trusted
+            && trusted.poll_unpin(context).is_ready()
+        {
+            // For whoever reads again.
+            self.trusted = Some(std::future::ready(()).boxed());
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
@@ -160,7 +196,40 @@ impl AsyncWrite for Connection {
 
 #[cfg(test)]
 mod tests {
+    use std::time::SystemTime;
+
+    use rustls::pki_types::pem::PemObject as _;
+    use shoal_manager::ca::{ClusterCa, NodeKey};
+    use shoal_proto::v1::ClusterState;
+
     use super::*;
+
+    #[test]
+    fn who_has_come_in_by_a_root_stays_no_longer_than_that() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let (now, day) = (SystemTime::now(), Duration::from_hours(24));
+        let [old, new] = [(); 2].map(|()| {
+            let root = Some(ClusterCa::make_root("cluster", now).unwrap());
+            ClusterCa::of(&ClusterState {
+                id: "cluster".to_owned(),
+                root,
+                ..ClusterState::default()
+            })
+            .unwrap()
+        });
+        let issue =
+            |ca: &ClusterCa| ca.issue(NodeId::from_bits(1), NodeRole::Manager, day, now).unwrap();
+        let key = NodeKey::generate().unwrap();
+        let shown =
+            old.sign(key.request_pem(), NodeId::from_bits(2), NodeRole::Manager, day, now).unwrap();
+        let shown = CertificateDer::from_pem_slice(shown.as_bytes()).unwrap();
+        let own = watch::Sender::new(issue(&old));
+        let mut trusted = while_trusted(vec![shown], own.subscribe()).boxed();
+        for (ca, is_over) in [(&old, false), (&old, false), (&new, true)] {
+            own.send_replace(issue(ca));
+            assert_eq!((&mut trusted).now_or_never().is_some(), is_over);
+        }
+    }
 
     #[test]
     fn a_worker_has_so_many_connections_at_a_time() {

@@ -57,13 +57,14 @@ pub(super) fn connections(
             };
             let (accepted, strangers, workers) =
                 (accepted.clone(), strangers.clone(), workers.clone());
+            let own = credentials.watch();
             let shake = tokio::spawn(async move {
                 // Small messages of both sides must not wait for each other.
                 let _ = connection.set_nodelay(true);
                 let shaken = tokio::time::timeout(LIMIT, acceptor.accept(connection)).await;
                 if let Ok(Ok(connection)) = shaken
                     && let Some(connection) =
-                        Connection::of(connection, sender, &strangers, &workers)
+                        Connection::of(connection, sender, &strangers, &workers, own)
                 {
                     // The server has stopped: so has the connection.
                     let _ = accepted.send(Ok(connection)).await;

@@ -29,6 +29,9 @@ pub struct Placement {
 /// Containers of one node on the cluster's networks, so that none takes all addresses.
 const MOST: usize = 4096;
 const MOST_NAMES: usize = 256;
+/// Bytes that the names of all of them take on each other node: each once for each network, with what goes with it.
+const ROOM_FOR_NAMES: usize = 8 << 20;
+const BESIDE_A_NAME: usize = 64;
 
 /// Why a container can't be on a network.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,12 +56,17 @@ pub enum PlaceError {
     },
     /// What it is called all nodes on its networks are told.
     #[error(
-        "a container has up to {MOST_NAMES} names and aliases of up to {LONGEST_NAME} bytes each"
+        "a container has up to {MOST_NAMES} names and aliases of up to {LONGEST_NAME} bytes each, without control characters"
     )]
     Names,
     /// More than a host runs.
     #[error("this node has {MOST} containers on the cluster's networks already; remove some")]
     TooMany,
+    /// More than other nodes are to serve for one.
+    #[error(
+        "this node's containers have too many names on the cluster's networks; remove some containers or aliases"
+    )]
+    TooManyNames,
     /// It is named twice.
     #[error("network {name} is given twice")]
     Twice {
@@ -91,11 +99,12 @@ pub fn place(
     }
     let aliases = wanted.networks.iter().flat_map(|one| &one.aliases);
     let names = wanted.names.iter().chain(aliases);
-    if names.clone().count() > MOST_NAMES || names.clone().any(|name| name.len() > LONGEST_NAME) {
+    let is_wrong = |name: &String| name.len() > LONGEST_NAME || name.contains(char::is_control);
+    if names.clone().count() > MOST_NAMES || names.clone().any(is_wrong) {
         return Err(PlaceError::Names);
     }
-    let others = || store.containers().filter(|other| other.node == node).count();
-    if old.is_none() && !wanted.networks.is_empty() && others() >= MOST {
+    let others = || store.containers().filter(|other| other.node == node && other.id != id);
+    if old.is_none() && !wanted.networks.is_empty() && others().count() >= MOST {
         return Err(PlaceError::TooMany);
     }
     let mut networks: Vec<Attachment> = Vec::new();
@@ -124,6 +133,13 @@ pub fn place(
         };
         networks.push(Attachment { network: network.id, address, aliases: one.aliases.clone() });
     }
+    let room = room_for(&wanted.names, &networks);
+    if room > old.map_or(0, |old| room_for(&old.names, &old.networks))
+        && room + others().map(|other| room_for(&other.names, &other.networks)).sum::<usize>()
+            > ROOM_FOR_NAMES
+    {
+        return Err(PlaceError::TooManyNames);
+    }
     match old {
         None if networks.is_empty() => {}
         None => {
@@ -141,6 +157,12 @@ pub fn place(
         }
     }
     Ok(networks)
+}
+
+/// What a container takes of [`ROOM_FOR_NAMES`].
+fn room_for(names: &[String], networks: &[Attachment]) -> usize {
+    let all = networks.iter().flat_map(|one| names.iter().chain(&one.aliases));
+    all.map(|name| name.len() + BESIDE_A_NAME).sum()
 }
 
 #[cfg(test)]
@@ -211,6 +233,22 @@ mod tests {
         assert_eq!(put(&mut cluster, &wanted(10, &[("a", &first[0])])).unwrap(), first);
         let taken = put(&mut cluster, &wanted(11, &[("a", &first[0])])).unwrap_err();
         assert!(taken.contains("is held by container"), "{taken}");
+    }
+
+    #[test]
+    fn a_node_has_so_much_room_for_names() {
+        let mut cluster = cluster();
+        let called = |id, name: String| Placement {
+            names: vec![name; MOST_NAMES],
+            ..wanted(id, &[("a", "")])
+        };
+        assert!(
+            put(&mut cluster, &called(1, "a\u{1}".to_owned())).unwrap_err().contains("control")
+        );
+        let long = |id| called(id, "a".repeat(LONGEST_NAME));
+        let refused = (1..200).find_map(|id| put(&mut cluster, &long(id)).err()).unwrap();
+        assert!(refused.contains("too many names"), "{refused}");
+        put(&mut cluster, &Placement { running: false, ..long(1) }).unwrap();
     }
 
     #[test]

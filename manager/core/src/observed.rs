@@ -53,12 +53,13 @@ pub fn status(task: &Task, report: TaskStatus, now: SystemTime) -> Option<TaskSt
     // Each is for one of those that the node was to pick a number for.
     ports.truncate(task.ports.iter().filter(|port| port.is_left_to_node()).count());
     ports.retain(|port| (1..=u32::from(u16::MAX)).contains(&port.published_port));
+    ports.shrink_to_fit();
     Some(TaskStatus {
         since,
-        message: cut(report.message, LONGEST_TEXT),
-        error: cut(report.error, LONGEST_TEXT),
-        afresh: cut(report.afresh, LONGEST_TEXT),
-        container_id: cut(report.container_id, LONGEST_TEXT),
+        message: cut(&report.message, LONGEST_TEXT),
+        error: cut(&report.error, LONGEST_TEXT),
+        afresh: cut(&report.afresh, LONGEST_TEXT),
+        container_id: cut(&report.container_id, LONGEST_TEXT),
         health: Health::try_from(report.health).unwrap_or(Health::None).into(),
         ports,
         ..report
@@ -93,14 +94,10 @@ pub fn check_name(what: &'static str, name: &str) -> Result<(), ObservedError> {
     }
 }
 
-/// So many bytes of it at the most.
-pub(crate) fn cut(mut text: String, most: usize) -> String {
-    let mut end = text.len().min(most);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text.truncate(end);
-    text
+/// So many bytes of it at the most; as a copy, for a text that is cut short keeps all of its room.
+pub(crate) fn cut(text: &str, most: usize) -> String {
+    let end = (0..=most.min(text.len())).rfind(|end| text.is_char_boundary(*end));
+    text[..end.unwrap_or(0)].to_owned()
 }
 
 #[cfg(test)]
@@ -126,6 +123,12 @@ mod tests {
         let mut status = TaskStatus { since, ..TaskStatus::default() };
         status.set_state(TaskState::Running);
         status
+    }
+
+    #[test]
+    fn a_text_that_is_cut_takes_no_more_room_than_it_has() {
+        let text = cut(&"ä".repeat(1000), 5);
+        assert_eq!((text.as_str(), text.capacity()), ("ää", 4));
     }
 
     #[test]

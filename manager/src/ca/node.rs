@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{CertificateParams, KeyPair};
+use rustls::pki_types::UnixTime;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
@@ -97,24 +99,37 @@ impl NodeCertificate {
     /// The roots or the key can't be used.
     pub fn server_config(&self) -> Result<ServerConfig, CaError> {
         let tls = |error: String| CaError::Tls(error);
+        let chain = CertificateDer::pem_slice_iter(self.cert_pem.as_bytes());
+        let chain = chain.collect::<Result<Vec<_>, _>>().map_err(|error| tls(error.to_string()))?;
+        let key = PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes())
+            .map_err(|error| tls(error.to_string()))?;
+        let config = ServerConfig::builder()
+            .with_client_cert_verifier(self.verifier()?)
+            .with_single_cert(chain, key);
+        let mut config = config.map_err(|error| tls(error.to_string()))?;
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(config)
+    }
+
+    fn verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, CaError> {
+        let tls = |error: String| CaError::Tls(error);
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_slice_iter(self.roots_pem.as_bytes()) {
             let root = root.map_err(|error| tls(error.to_string()))?;
             roots.add(root).map_err(|error| tls(error.to_string()))?;
         }
-        let chain = CertificateDer::pem_slice_iter(self.cert_pem.as_bytes());
-        let chain = chain.collect::<Result<Vec<_>, _>>().map_err(|error| tls(error.to_string()))?;
-        let key = PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes())
-            .map_err(|error| tls(error.to_string()))?;
         // A host that joins has none yet. Every service but that for joining asks for one.
         let verifier = WebPkiClientVerifier::builder(Arc::new(roots)).allow_unauthenticated();
-        let verifier = verifier.build().map_err(|error| tls(error.to_string()))?;
-        let config = ServerConfig::builder()
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, key);
-        let mut config = config.map_err(|error| tls(error.to_string()))?;
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(config)
+        verifier.build().map_err(|error| tls(error.to_string()))
+    }
+
+    /// Whether who shows these certificates, his own first, would be let in now.
+    #[must_use]
+    pub fn lets_in(&self, shown: &[CertificateDer<'_>]) -> bool {
+        let (Some((own, rest)), Ok(verifier)) = (shown.split_first(), self.verifier()) else {
+            return false;
+        };
+        verifier.verify_client_cert(own, rest, UnixTime::now()).is_ok()
     }
 
     /// What a node needs to dial a manager.

@@ -8,24 +8,36 @@ use std::task::{Context, Poll};
 use futures_util::future::BoxFuture;
 use shoal_proto::NodeId;
 use tokio::sync::Semaphore;
+use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
+
+use super::messages::{self, Parts};
 
 /// Further ones wait, unread.
 const AT_ONCE: usize = 16;
 /// Of the call that is answered at its end, one for each reader of logs: as many as one connection can have.
 const LOGS: (&str, usize) = ("/PublishLogs", 200);
+/// Of a message: the states of some thousand tasks, or the names of all volumes. Lines of logs may look like anything.
+const PARTS: Parts = Parts { most: 200_000, depth: 6 };
+const PARTS_OF_LOGS: Parts = Parts { most: 1000, depth: 1 };
 /// Callers that are remembered before those are forgotten that have no call under way.
 const MANY: usize = 1024;
 
 /// A node, and the path of what it calls.
 type Caller = (Option<NodeId>, String);
 
+/// What a caller may have under way.
+struct Permits {
+    calls: Semaphore,
+    bytes: Arc<Semaphore>,
+}
+
 /// A service whose requests have their node's id among their extensions.
 #[derive(Clone)]
 pub(crate) struct Bounded<S> {
     inner: S,
-    permits: Arc<Mutex<BTreeMap<Caller, Weak<Semaphore>>>>,
+    permits: Arc<Mutex<BTreeMap<Caller, Weak<Permits>>>>,
 }
 
 impl<S> Bounded<S> {
@@ -33,7 +45,7 @@ impl<S> Bounded<S> {
         Self { inner, permits: Arc::default() }
     }
 
-    fn permits_of(&self, caller: Caller) -> Arc<Semaphore> {
+    fn permits_of(&self, caller: Caller) -> Arc<Permits> {
         let most = if caller.1.ends_with(LOGS.0) { LOGS.1 } else { AT_ONCE };
         let mut all = self.permits.lock().unwrap_or_else(PoisonError::into_inner);
         if all.len() >= MANY {
@@ -41,7 +53,10 @@ impl<S> Bounded<S> {
         }
         let known = all.entry(caller).or_default();
         known.upgrade().unwrap_or_else(|| {
-            let permits = Arc::new(Semaphore::new(most));
+            let permits = Arc::new(Permits {
+                calls: Semaphore::new(most),
+                bytes: Arc::new(Semaphore::new(messages::ROOM)),
+            });
             *known = Arc::downgrade(&permits);
             permits
         })
@@ -52,10 +67,9 @@ impl<S: NamedService> NamedService for Bounded<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S, B> Service<http::Request<B>> for Bounded<S>
+impl<S> Service<http::Request<Body>> for Bounded<S>
 where
-    S: Service<http::Request<B>, Future: Send> + Clone + Send + 'static,
-    B: Send + 'static,
+    S: Service<http::Request<Body>, Future: Send> + Clone + Send + 'static,
 {
     type Response = S::Response;
     type Error = S::Error;
@@ -65,13 +79,16 @@ where
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        let caller = (request.extensions().get().copied(), request.uri().path().to_owned());
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let caller: Caller = (request.extensions().get().copied(), request.uri().path().to_owned());
+        let parts = if caller.1.ends_with(LOGS.0) { PARTS_OF_LOGS } else { PARTS };
         let permits = self.permits_of(caller);
+        let request =
+            request.map(|body| messages::checked(body, parts, Arc::clone(&permits.bytes)));
         let mut inner = self.inner.clone();
         Box::pin(async move {
             // Until the answer begins: a session that goes on holds none.
-            let _permit = permits.acquire().await;
+            let _permit = permits.calls.acquire().await;
             std::future::poll_fn(|context| inner.poll_ready(context)).await?;
             inner.call(request).await
         })
@@ -90,13 +107,15 @@ mod tests {
     fn calls_that_never_end_hold_up_their_like_alone() {
         let begun = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&begun);
-        let mut service = Bounded::new(tower::service_fn(move |_: http::Request<()>| {
+        let mut service = Bounded::new(tower::service_fn(move |_: http::Request<Body>| {
             count.fetch_add(1, Ordering::Relaxed);
             std::future::pending::<Result<(), ()>>()
         }));
         let mut call = |node, path| {
-            let request =
-                http::Request::builder().uri(path).extension(NodeId::from_bits(node)).body(());
+            let request = http::Request::builder()
+                .uri(path)
+                .extension(NodeId::from_bits(node))
+                .body(Body::empty());
             let mut call = service.call(request.unwrap());
             assert!((&mut call).now_or_never().is_none());
             call

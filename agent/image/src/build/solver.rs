@@ -233,13 +233,12 @@ impl Solver {
                 let reference = pinned.unwrap_or(reference);
                 let images = ImageStore { inner: Arc::clone(store) };
                 let is_pulled = store.catalog.current().pulled(&reference).is_some();
-                // Nor does the image of another platform take the tag from the one that is here, nor any from one that
-                // was made here.
+                // Nor does the image of another platform get the tag, nor does any take it from one that was made here.
+                let is_other = own.is_some() || Platform::host().rank(platform).is_none();
                 let is_made =
                     !is_pulled && store.catalog.current().by_reference(&reference).is_some();
                 let pull = async {
-                    let reference = match (own.is_some() || is_made) && reference.digest().is_none()
-                    {
+                    let reference = match (is_other || is_made) && reference.digest().is_none() {
                         true if is_pulled => {
                             reference.at(images.pin(&reference, &self.logins).await?.digest)
                         }

@@ -112,7 +112,15 @@ impl Index {
     pub(crate) fn insert(&mut self, id: Digest, record: Record, names: &[Reference], top: &Digest) {
         let known = self.images.entry(id.clone()).or_insert_with(|| record.clone());
         known.documents.extend(record.documents);
-        names.iter().for_each(|name| self.name(name, id.clone(), Some(top.clone())));
+        let is_native = |image: &Record| Platform::host().rank(&image.platform).is_some();
+        let is_foreign = !is_native(known);
+        for name in names {
+            // The digest of an index stays that of the image for this node, which services are pinned to.
+            let holder = self.names.get(&name.to_string()).filter(|_| name.digest().is_some());
+            if !(is_foreign && holder.is_some_and(|holder| is_native(&self.images[holder]))) {
+                self.name(name, id.clone(), Some(top.clone()));
+            }
+        }
     }
 
     /// Remembers a signature of an image, if that is here; see [`Record::signatures`].

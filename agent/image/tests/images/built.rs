@@ -160,6 +160,12 @@ async fn a_dockerfile_gives_no_image_a_name() {
     from(format!("--platform=linux/arm64 {name}")).await.unwrap();
     assert_eq!(store.store.resolve(&name).await.unwrap().unwrap().id, good.id());
 
+    // Nor one that no image here has yet.
+    server.manifest("db", "2", INDEX, &index(&[("amd64", &good), ("arm64", &arm)]));
+    from(format!("--platform=linux/arm64 {}", server.name("db:2"))).await.unwrap();
+    let tagged = store.store.resolve(&server.name("db:2")).await.unwrap();
+    assert_eq!(tagged.is_some(), cfg!(target_arch = "aarch64"));
+
     // Nor that of one that was made here.
     let own = server.name("db:arm");
     let (dockerfile, tags) = (Some(format!("FROM {name}\nLABEL own=1\n")), vec![own.clone()]);

@@ -72,6 +72,8 @@ async fn an_index_gives_the_platforms_image_and_its_own_digest() {
     let other =
         store.store.pull(&reference(&name), &arm64, &Logins::default(), |_| ()).await.unwrap();
     assert_eq!(other.id, arm.id());
+    let meant = store.store.resolve(&pinned).await.unwrap().unwrap();
+    assert_eq!(meant.id == amd.id(), cfg!(target_arch = "x86_64"), "services are pinned to it");
     let s390x = "linux/s390x".parse().unwrap();
     let error = store
         .store

@@ -323,6 +323,8 @@ impl Writer<'_> {
             |one| format!("-d {} -j DROP", one.subnet),
         ];
         rules.iter().for_each(|rule| self.each(Table::Filter, "NETWORKS", rule));
+        // A network's routes to other nodes are there before its rules.
+        self.add(Table::Filter, "NETWORKS", format!("-o {device} -j DROP"));
         // Only what is from containers is left. What has no ports would take all that its peer sends so to the node.
         for protocol in ["tcp", "udp", "sctp", self.icmp()] {
             self.add(Table::Filter, "NETWORKS", format!("-p {protocol} -j ACCEPT"));

@@ -34,6 +34,7 @@ pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
 /// What every table has. Established flows keep the translation that they began with. An internal network
 /// has nothing of the node's but names: of what is translated, only questions for them lead to a gateway. What comes in is
 /// looked at before other firewalls drop what they do not know: a port that leads nowhere is to say so beside them too.
+/// Routes to a network's containers elsewhere are there before the rules know it: what takes one then would pass as the node's own.
 /// What has no ports does not leave: all that its peer sends of that protocol to the node would be the container's.
 pub(super) const CHAINS: &str = r#"
   chain prerouting {
@@ -94,6 +95,7 @@ pub(super) const CHAINS: &str = r#"
     FAMILY daddr @subnets ct status dnat accept
     FAMILY saddr . FAMILY daddr @same_network accept
     FAMILY daddr @subnets drop
+    oifname "OVERLAY_DEVICE" drop
     FAMILY saddr @subnets meta l4proto { tcp, udp, sctp, icmp, icmpv6 } accept
     FAMILY saddr @subnets drop
     STRANGERS

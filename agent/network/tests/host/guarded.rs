@@ -188,6 +188,19 @@ pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
                 node.send_to(&wrapped(from, 5432), (NODE, 2377)).unwrap();
                 assert_eq!(lab::receive(&private).unwrap().1.ip(), from, "{kind}");
             }
+
+            // A network that comes to this node has its routes before its rules.
+            let way = format!(
+                "ip route add {stranger} $(ip -o route get {ELSEWHERE} | grep -o 'via [^ ]* dev [^ ]*') onlink"
+            );
+            run("sh", &["-c", &way]);
+            let there = lab::on(&other, || UdpSocket::bind((PEER, 2377)).unwrap());
+            for to in [stranger, ELSEWHERE] {
+                private.send_to(&[], (to, 80)).unwrap();
+            }
+            let inner = std::iter::repeat_with(|| lab::receive(&there).unwrap().0[38..42].to_vec());
+            let mut inner = inner.filter(|to| to[0] == 10);
+            assert_eq!(inner.next().unwrap(), ELSEWHERE.octets(), "{kind}");
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });

@@ -62,7 +62,7 @@ pub fn arrived(store: &Store, node: &Node, arrival: &Arrival, now: SystemTime) -
     node.description.clone_from(&arrival.description);
     node.status.address.clone_from(&arrival.address);
     node.status.message.clear();
-    node.status.trouble = cut(arrival.trouble.clone(), LONGEST_TEXT);
+    node.status.trouble = cut(&arrival.trouble, LONGEST_TEXT);
     if node.status.state() != NodeState::Ready {
         node.status.set_state(NodeState::Ready);
         node.status.changed_at = Some(timestamp(now));
@@ -77,11 +77,9 @@ pub fn arrived(store: &Store, node: &Node, arrival: &Arrival, now: SystemTime) -
 pub fn with_inventory(node: &Node, said: &Inventory) -> Result<Option<Node>, ObservedError> {
     let mut new = node.clone();
     new.description.volumes.clone_from(&said.volumes);
-    new.status.trouble = cut(said.trouble.clone(), LONGEST_TEXT);
-    let port = |one: &TakenPort| TakenPort {
-        holder: cut(one.holder.clone(), LONGEST_NAME),
-        ..one.clone()
-    };
+    new.status.trouble = cut(&said.trouble, LONGEST_TEXT);
+    let port =
+        |one: &TakenPort| TakenPort { holder: cut(&one.holder, LONGEST_NAME), ..one.clone() };
     new.status.taken_ports = said.taken_ports.iter().take(MOST_PORTS).map(port).collect();
     check_description(&new.description)?;
     Ok((new != *node).then_some(new))

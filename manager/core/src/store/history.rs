@@ -131,10 +131,10 @@ pub fn removed_image(
     time: Timestamp,
 ) -> impl Iterator<Item = HistoryEntry> {
     let told = move |action: &str, name: &str| {
-        let (id, name) = (cut(image.id.clone(), LONGEST), cut(name.to_owned(), LONGEST));
+        let (id, name) = (cut(&image.id, LONGEST), cut(name, LONGEST));
         let Told(entry) = Told::new(IMAGE, action, id, name)
             .with("node", &node.spec.name)
-            .with("reason", &image.reason);
+            .with("reason", cut(&image.reason, LONGEST));
         HistoryEntry { time: Some(time), ..entry }
     };
     let untagged = image.untagged.iter().map(move |name| told("untag", name));
@@ -157,7 +157,7 @@ impl Told {
 
     /// Adds it when it says anything.
     fn with(mut self, name: &str, value: impl ToString) -> Self {
-        let value = cut(value.to_string(), LONGEST);
+        let value = cut(&value.to_string(), LONGEST);
         if !value.is_empty() {
             self.0.attributes.push(HistoryAttribute { name: name.to_owned(), value });
         }

@@ -1,0 +1,124 @@
+//! A node's messages, before they are decoded. Two bytes are an empty element of a list, which takes hundreds in memory: so the
+//! parts of each are counted first. And all of a node's calls of a kind have so many bytes together that are not dealt with yet.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt as _;
+use http_body_util::{BodyExt as _, StreamBody};
+use prost::bytes::BytesMut;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use tokio::sync::Semaphore;
+use tonic::Status;
+use tonic::body::Body;
+
+/// Whether it is compressed, and its length (gRPC over HTTP2, "Length-Prefixed-Message").
+const PREFIX: usize = 5;
+/// Bytes of one message, as tonic has it.
+const LONGEST: u32 = 4 << 20;
+/// Bytes of all.
+pub(super) const ROOM: usize = 16 * LONGEST as usize;
+
+/// How many parts a message may have: texts, bytes and messages, down to a depth.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Parts {
+    pub(super) most: usize,
+    pub(super) depth: usize,
+}
+
+/// The same body, a message at a time. Each takes of `room` until the next is asked for.
+pub(super) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>) -> Body {
+    let messages = async_stream::try_stream! {
+        let (mut pieces, mut buffer) = (body.into_data_stream(), BytesMut::new());
+        let mut taken = None;
+        loop {
+            if let Some([_, length @ ..]) = buffer.first_chunk::<PREFIX>() {
+                let length = u32::from_be_bytes(*length);
+                if length > LONGEST {
+                    Err(Status::out_of_range(format!("a message has {LONGEST} bytes at the most")))?;
+                }
+                if taken.is_none() {
+                    taken = room.acquire_many(length).await.ok();
+                }
+                let whole = PREFIX + length as usize;
+                if buffer.len() >= whole {
+                    let message = buffer.split_to(whole).freeze();
+                    if count(&message[PREFIX..], parts.depth) > parts.most {
+                        Err(Status::out_of_range(format!("a message has {} parts at the most", parts.most)))?;
+                    }
+                    // Else it would keep the room of the longest.
+                    buffer = BytesMut::from(&buffer[..]);
+                    yield http_body::Frame::data(message);
+                    taken = None;
+                    continue;
+                }
+            }
+            match pieces.next().await {
+                Some(piece) => buffer.extend_from_slice(&piece?),
+                None if buffer.is_empty() => break,
+                None => Err(Status::internal("the last message is not whole"))?,
+            }
+        }
+    };
+    Body::new(StreamBody::new(messages.map(|frame: Result<_, Status>| frame)))
+}
+
+/// A text counts as far as it can be read as a message, which is hardly ever far.
+fn count(mut message: &[u8], depth: usize) -> usize {
+    let mut parts = 0;
+    while depth > 0
+        && let Ok((tag, kind)) = decode_key(&mut message)
+    {
+        if kind != WireType::LengthDelimited {
+            match skip_field(kind, tag, &mut message, DecodeContext::default()) {
+                Ok(()) => continue,
+                Err(_) => break,
+            }
+        }
+        let length =
+            decode_varint(&mut message).ok().and_then(|length| usize::try_from(length).ok());
+        let Some((inner, rest)) = length.and_then(|length| message.split_at_checked(length)) else {
+            break;
+        };
+        parts += 1 + count(inner, depth - 1);
+        message = rest;
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use http_body_util::Full;
+    use prost::bytes::Bytes;
+
+    use super::*;
+
+    /// With a part that has so many empty ones.
+    fn message(parts: u8) -> Vec<u8> {
+        [&[0, 0, 0, 0, 2 + 2 * parts, 0x0a, 2 * parts][..], &[0x12, 0].repeat(parts.into())]
+            .concat()
+    }
+
+    fn body(bytes: Vec<u8>, room: &Arc<Semaphore>) -> Body {
+        let whole = Body::new(Full::new(Bytes::from(bytes)));
+        checked(whole, Parts { most: 10, depth: 2 }, Arc::clone(room))
+    }
+
+    #[tokio::test]
+    async fn a_message_of_too_many_parts_is_not_passed_on() {
+        let mut body =
+            body([message(9), message(0), message(10)].concat(), &Arc::new(Semaphore::new(ROOM)));
+        for parts in [9, 0] {
+            assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), message(parts));
+        }
+        assert!(body.frame().await.unwrap().is_err());
+    }
+
+    #[tokio::test]
+    async fn a_message_waits_while_those_before_it_take_the_room() {
+        let room = Arc::new(Semaphore::new(30));
+        let [mut first, mut second] = [(); 2].map(|()| body(message(9), &room));
+        assert!(first.frame().await.is_some() && second.frame().now_or_never().is_none());
+        assert!(first.frame().await.is_none() && second.frame().await.is_some());
+    }
+}
