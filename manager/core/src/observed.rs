@@ -75,8 +75,11 @@ pub fn is_news(known: &TaskStatus, said: &TaskStatus) -> bool {
 /// Whether a node's description may be kept.
 ///
 /// # Errors
-/// It is too large.
+/// It is too large, or has what can't be printed where people read it.
 pub fn check_description(description: &NodeDescription) -> Result<(), ObservedError> {
+    check_name("the version of the agent", &description.agent_version)?;
+    check_name("the version of the kernel", &description.kernel_version)?;
+    check_name("the operating system", &description.operating_system)?;
     match description.encoded_len() {
         size if size > LARGEST_DESCRIPTION => Err(ObservedError::TooMuch { size }),
         _ => Ok(()),
@@ -123,6 +126,14 @@ mod tests {
         let mut status = TaskStatus { since, ..TaskStatus::default() };
         status.set_state(TaskState::Running);
         status
+    }
+
+    #[test]
+    fn a_node_says_nothing_of_its_version_that_a_terminal_acts_on() {
+        let agent_version = "\u{1b}[2J".to_owned();
+        assert!(
+            check_description(&NodeDescription { agent_version, ..Default::default() }).is_err()
+        );
     }
 
     #[test]

@@ -58,7 +58,12 @@ struct Inputs {
     /// Variables that hold secrets, and the socket of an ssh agent.
     env: Vec<String>,
     secrets: Vec<Arc<[u8]>>,
+    /// How often each secret is mounted, by its id.
+    mounted: BTreeMap<String, usize>,
 }
+
+/// Mounts of one secret for one command: each is a copy in memory.
+const MOST_COPIES: usize = 8;
 
 impl Inputs {
     /// Files whose content counts.
@@ -264,6 +269,13 @@ impl Work<'_> {
                 inputs.all.push(Input::Other(CommandMount { target, source }));
             }
             Mount::Secret { id, required, target, variable, owner } => {
+                let copies = inputs.mounted.entry(id.clone()).or_default();
+                *copies += 1;
+                if *copies > MOST_COPIES {
+                    return Err(at(place)(format!(
+                        "it mounts the secret {id:?} more than {MOST_COPIES} times"
+                    )));
+                }
                 let own = self.solver.spec.secrets.iter().find(|secret| secret.id == id);
                 // Who has none does not get what was made with one.
                 inputs.about.push(json!(["secret", id, target, variable, own.is_some()]));

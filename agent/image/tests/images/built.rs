@@ -241,3 +241,16 @@ async fn a_push_tells_how_much_of_a_layer_is_compressed_and_sent() {
     assert_eq!((last.state, last.current), (LayerState::Done, last.total));
     assert!(last.total < 24 << 20 && told.iter().all(|one| one.digest == last.digest), "{told:?}");
 }
+
+#[tokio::test]
+async fn no_command_has_copies_of_a_secret_without_end() {
+    if no_root() {
+        return;
+    }
+    let store = Store::new().await;
+    let mounts = "--mount=type=secret,id=key ".repeat(9);
+    let dockerfile = Some(format!("FROM scratch\nRUN {mounts} true\n"));
+    let spec = BuildSpec { dockerfile, ..BuildSpec::default() };
+    let error = build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap_err().to_string();
+    assert!(error.contains("more than 8 times"), "{error}");
+}
