@@ -129,7 +129,12 @@ fn has_run_out(credentials: &Credentials) -> bool {
     certificate.identity().role == NodeRole::Worker && certificate.expires_at() <= SystemTime::now()
 }
 
-async fn connect(managers: &Managers, credentials: &Credentials) -> anyhow::Result<Channel> {
+/// For the session, and for logs. Those have a connection of their own, made when it is needed: what a slow reader has not
+/// taken fills its window (RFC 9113, section 5.2), and heartbeats would wait behind it.
+async fn connect(
+    managers: &Managers,
+    credentials: &Credentials,
+) -> anyhow::Result<(Channel, Channel)> {
     let address = managers.next().context("no manager is known")?;
     let endpoint = Endpoint::from_shared(format!("https://{address}"))?
         .tls_config(credentials.current().client_config())?
@@ -138,7 +143,9 @@ async fn connect(managers: &Managers, credentials: &Credentials) -> anyhow::Resu
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .tcp_nodelay(true);
-    endpoint.connect().await.with_context(|| format!("can't reach the manager at {address}"))
+    let session = endpoint.connect().await;
+    let session = session.with_context(|| format!("can't reach the manager at {address}"))?;
+    Ok((session, endpoint.connect_lazy()))
 }
 
 async fn hold(
@@ -151,7 +158,7 @@ async fn hold(
 ) -> anyhow::Result<End> {
     let mut renewed = credentials.watch();
     renewed.mark_unchanged();
-    let channel = connect(managers, credentials).await?;
+    let (channel, for_logs) = connect(managers, credentials).await?;
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
     let mut volumes = node.volumes.names();
     let mut trouble = node.trouble.subscribe();
@@ -188,8 +195,8 @@ async fn hold(
         }
     };
     node.reports.resend_all();
-    let _uplink = node.uplink.open(channel.clone());
-    let mut logs = logs::Publishers::new(node.clone(), channel);
+    let _uplink = node.uplink.open(channel);
+    let mut logs = logs::Publishers::new(node.clone(), for_logs);
     let mut heartbeat = tokio::time::interval(HEARTBEAT);
     heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut number = 0;

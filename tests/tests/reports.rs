@@ -177,6 +177,34 @@ impl Drop for Follower {
 }
 
 /// docker/cli#5305: `logs -f` ends with a restart.
+/// As `ctl service logs web | less` is.
+#[test]
+fn a_reader_of_logs_who_does_not_read_on_keeps_no_node_from_its_managers() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let create = |name, line| {
+        let options = ["service", "create", "-q", "--stop-grace-period", "0s", "--name", name];
+        agent.must(&[&options[..], &["busybox", "sh", "-c", line]].concat())
+    };
+    create("loud", "yes $(seq -s, 250) | head -n 9000; echo last; sleep 1000");
+    let last = || agent.must(&["service", "logs", "--tail", "1", "loud"]);
+    until("all is written", last, |line| line.contains("last"));
+    let mut reader = Command::new(binary("ctl"));
+    reader.arg("--host").arg(format!("unix://{}", agent.socket().display()));
+    let mut reader =
+        reader.args(["service", "logs", "loud"]).stdout(Stdio::piped()).spawn().unwrap();
+    // Until all buffers on the way are full, and longer than a node may be silent.
+    sleep(Duration::from_secs(8));
+    let log = agent.log();
+    reader.kill().unwrap();
+    reader.wait().unwrap();
+    assert!(!log.contains("has been silent"), "{log}");
+    create("next", "sleep 1000");
+}
+
 #[test]
 fn logs_are_followed_through_restarts_and_new_tasks() {
     let _turn = turn();

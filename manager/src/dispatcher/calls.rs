@@ -18,14 +18,25 @@ use super::messages::{self, Parts};
 const AT_ONCE: usize = 16;
 /// Of the call that is answered at its end, one for each reader of logs: as many as one connection can have.
 const LOGS: (&str, usize) = ("/PublishLogs", 200);
-/// Of a message: the states of some thousand tasks, or the names of all volumes. Lines of logs may look like anything.
-const PARTS: Parts = Parts { most: 200_000, depth: 6 };
-const PARTS_OF_LOGS: Parts = Parts { most: 1000, depth: 1 };
 /// Callers that are remembered before those are forgotten that have no call under way.
 const MANY: usize = 1024;
 
 /// A node, and the path of what it calls.
 type Caller = (Option<NodeId>, String);
+
+/// What a message of the call at that path may have.
+fn parts_of(path: &str) -> Parts {
+    let (most, depth) = match path.rsplit('/').next() {
+        // The states of some thousand tasks, or the names of all volumes.
+        Some("Session") => (200_000, 6),
+        // Some thousand images.
+        Some("CheckImages" | "TellRemovedImages") => (30_000, 2),
+        // Lines may look like anything.
+        Some("PublishLogs") => (1000, 1),
+        _ => (2000, 6),
+    };
+    Parts { most, depth }
+}
 
 /// What a caller may have under way.
 struct Permits {
@@ -81,7 +92,7 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let caller: Caller = (request.extensions().get().copied(), request.uri().path().to_owned());
-        let parts = if caller.1.ends_with(LOGS.0) { PARTS_OF_LOGS } else { PARTS };
+        let parts = parts_of(&caller.1);
         let permits = self.permits_of(caller);
         let request =
             request.map(|body| messages::checked(body, parts, Arc::clone(&permits.bytes)));

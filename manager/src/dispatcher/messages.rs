@@ -42,7 +42,7 @@ pub(super) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>) -> Body {
                 let whole = PREFIX + length as usize;
                 if buffer.len() >= whole {
                     let message = buffer.split_to(whole).freeze();
-                    if count(&message[PREFIX..], parts.depth) > parts.most {
+                    if count(&message[PREFIX..], parts) > parts.most {
                         Err(Status::out_of_range(format!("a message has {} parts at the most", parts.most)))?;
                     }
                     // Else it would keep the room of the longest.
@@ -62,10 +62,11 @@ pub(super) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>) -> Body {
     Body::new(StreamBody::new(messages.map(|frame: Result<_, Status>| frame)))
 }
 
-/// A text counts as far as it can be read as a message, which is hardly ever far.
-fn count(mut message: &[u8], depth: usize) -> usize {
+/// Until there are too many. A text counts as far as it can be read as a message, which is hardly ever far.
+fn count(mut message: &[u8], Parts { most, depth }: Parts) -> usize {
     let mut parts = 0;
     while depth > 0
+        && parts <= most
         && let Ok((tag, kind)) = decode_key(&mut message)
     {
         if kind != WireType::LengthDelimited {
@@ -79,7 +80,7 @@ fn count(mut message: &[u8], depth: usize) -> usize {
         let Some((inner, rest)) = length.and_then(|length| message.split_at_checked(length)) else {
             break;
         };
-        parts += 1 + count(inner, depth - 1);
+        parts += 1 + count(inner, Parts { most: most - parts, depth: depth - 1 });
         message = rest;
     }
     parts
