@@ -45,8 +45,10 @@ pub(super) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>) -> Body {
                     if count(&message[PREFIX..], parts) > parts.most {
                         Err(Status::out_of_range(format!("a message has {} parts at the most", parts.most)))?;
                     }
-                    // Else it would keep the room of the longest.
-                    buffer = BytesMut::from(&buffer[..]);
+                    // Else it would keep the room of the longest. Not after each of many short ones, which would cost their square.
+                    if buffer.len() < whole {
+                        buffer = BytesMut::from(&buffer[..]);
+                    }
                     yield http_body::Frame::data(message);
                     taken = None;
                     continue;
