@@ -291,18 +291,20 @@ impl node_ca_server::NodeCa for NodeCa {
 /// good. So one of whom it remembers nothing has joined since what this manager knows, unless the cluster has begun anew
 /// without it: nobody is to give up its tasks for that.
 pub(crate) fn missing(store: &Store, node: NodeId) -> Status {
-    let id = node.to_string();
-    let is_out = store.cluster().is_some_and(|cluster| {
-        let state = &cluster.state;
-        state.epoch > 0 || state.removed.iter().any(|removed| removed.id == id)
-    });
-    if is_out {
+    let has_begun_anew = store.cluster().is_some_and(|cluster| cluster.state.epoch > 0);
+    if has_begun_anew || is_removed(store, node) {
         return removed(node);
     }
     Status::failed_precondition(format!(
         "node {node} is of this cluster, and the manager here does not know it: its disk was put back to a copy of \
          before that node joined; wipe the manager and let it join anew"
     ))
+}
+
+/// Whether the cluster remembers that it has taken the node out.
+pub(crate) fn is_removed(store: &Store, node: NodeId) -> bool {
+    let id = node.to_string();
+    store.cluster().is_some_and(|cluster| cluster.state.removed.iter().any(|one| one.id == id))
 }
 
 /// What a node is told that the cluster does not have any more.

@@ -118,12 +118,16 @@ impl Manager {
             }
         });
         let raft = RaftService::new(self.raft.clone(), self.peers.clone());
-        // Before anything of a request is read: who shows no certificate is to fill no memory.
-        let peers = self.peers.clone();
+        // Before anything of a request is read: who shows no certificate, or one that counts no more, is to fill no memory.
+        let (member, peers) = (self.raft.clone(), self.peers.clone());
         let dispatcher = Bounded::new(DispatcherServer::new(self.dispatcher.clone()));
         let dispatcher =
             InterceptedService::new(dispatcher, move |mut request: tonic::Request<()>| {
                 let node = peers.identify(&request)?.node;
+                let store = member.store();
+                if store.node(node).is_none() && join::is_removed(&store, node) {
+                    return Err(join::removed(node));
+                }
                 request.extensions_mut().insert(node);
                 Ok(request)
             });

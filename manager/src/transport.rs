@@ -17,7 +17,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::ca::NodeIdentity;
-use crate::join::{missing, removed};
+use crate::join::{is_removed, missing, removed};
 use crate::peers::Peers;
 use crate::raft::{Outbox, Outgoing, Raft};
 
@@ -113,9 +113,10 @@ fn check_role(raft: &Raft, id: NodeId) -> Result<(), Status> {
 
 fn check_part(raft: &Raft, id: NodeId) -> Result<(), Status> {
     let store = raft.store();
-    let Some(cluster) = store.cluster() else { return Ok(()) };
-    let text = id.to_string();
-    if cluster.state.removed.iter().any(|removed| removed.id == text) {
+    if store.cluster().is_none() {
+        return Ok(());
+    }
+    if is_removed(&store, id) {
         return Err(removed(id));
     }
     match store.node(id) {
