@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::message::{
-    A, AAAA, ANY, FORMAT_ERROR, HEADER, NO_ERROR, NO_NAME, NOT_IMPLEMENTED, PTR, Query, RESPONSE,
-    Response, SERVER_FAILURE, encoded,
+    A, AAAA, ANY, AXFR, FORMAT_ERROR, HEADER, IXFR, NO_ERROR, NO_NAME, NOT_IMPLEMENTED, PTR, Query,
+    RESPONSE, Response, SERVER_FAILURE, encoded,
 };
 use super::zone::Zones;
 
@@ -33,6 +33,10 @@ pub(super) fn answer(zones: &Zones, client: IpAddr, packet: &[u8], datagram: boo
     }
     if query.questions != 1 {
         return refuse(FORMAT_ERROR);
+    }
+    // The host's resolver would take it for the host's, to which it may give its zones.
+    if [AXFR, IXFR].contains(&query.kind) {
+        return refuse(NOT_IMPLEMENTED);
     }
     let Some(name) = query.name() else { return Answer::Forward };
     let mut response = Response::new(&query, NO_ERROR).authoritative();

@@ -10,6 +10,9 @@ pub(super) const SOA: u16 = 6;
 pub(super) const PTR: u16 = 12;
 pub(super) const AAAA: u16 = 28;
 pub(super) const OPT: u16 = 41;
+/// Transfers of a zone: of its changes (RFC 1995), and of all of it.
+pub(super) const IXFR: u16 = 251;
+pub(super) const AXFR: u16 = 252;
 pub(super) const ANY: u16 = 255;
 const INTERNET: u16 = 1;
 

@@ -429,6 +429,14 @@ fn other_operations_are_refused_by_name() {
 }
 
 #[test]
+fn no_zone_is_asked_for_in_the_hosts_name() {
+    for kind in [RecordType::AXFR, RecordType::IXFR] {
+        let response = read(send(EDGE, &query("example.org", kind)));
+        assert_eq!(response.metadata.response_code, ResponseCode::NotImp);
+    }
+}
+
+#[test]
 fn a_query_has_one_question() {
     let mut none = query("web", RecordType::A);
     none.queries.clear();
