@@ -2,9 +2,10 @@
 //! asked for and nothing beside it, goes through no link, and leaves nothing that gives rights to whoever
 //! finds it, unless it was asked to keep everything.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt, chown};
@@ -244,6 +245,8 @@ impl Unpack {
         let mut left_out = LeftOut::default();
         let top = Folder::at(&self.folder);
         let top = top.with_context(|| format!("can't open {}", self.folder.display()))?;
+        // The hashes of what has been made. Another name of a file that was here before might be where others can read it.
+        let (hasher, mut own) = (RandomState::new(), HashSet::new());
         while let Some(entry) = archive.next()? {
             let within = self.within(entry.name())?;
             if let Some(special) = &self.special {
@@ -269,6 +272,9 @@ impl Unpack {
                     if left_out.devices.contains(&first.path) {
                         continue;
                     }
+                    if !own.contains(&hasher.hash_one(&first.path)) {
+                        bail!("the archive has a link to {:?}, which it lacks", entry.target());
+                    }
                     let _ = fs::remove_file(place.at());
                     fs::hard_link(first.at(), place.at())
                 }
@@ -285,6 +291,7 @@ impl Unpack {
                 }
             };
             made.with_context(|| format!("can't write {}", place.path.display()))?;
+            own.insert(hasher.hash_one(&place.path));
         }
         Ok(left_out)
     }
@@ -410,6 +417,7 @@ mod tests {
             ("/app", ("/outside", FILE, 0o644, "evil")),
             ("/app", ("app/link", EntryType::Link, 0o644, ".profile")),
             ("/app/.", ("../outside", FILE, 0o644, "evil")),
+            ("/app/.", ("link", EntryType::Link, 0o644, ".profile")),
         ] {
             let refused = unpack(path, &target, &archive(&[first, entry]));
             let refused = refused.expect_err(entry.0).to_string();
