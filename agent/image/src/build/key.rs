@@ -31,16 +31,20 @@ impl Plan {
             let kind = item.kind.as_raw_mode();
             let numbers = [kind, item.mode, item.owner.0, item.owner.1];
             add(&numbers.map(u32::to_le_bytes).concat());
-            match (&item.content, item.kind) {
-                (Content::Nothing, _) => {}
-                (Content::Text(text), _) => add(text),
-                (Content::Name(first), _) => add(first.as_os_str().as_bytes()),
+            // With what it is: a text may read like a name, or like a hash.
+            let device = item.device.to_le_bytes();
+            let (what, bytes): (&str, &[u8]) = match (&item.content, item.kind) {
+                (Content::Nothing, _) => ("nothing", &[]),
+                (Content::Text(text), _) => ("text", text),
+                (Content::Name(first), _) => ("name", first.as_os_str().as_bytes()),
                 (
                     Content::Of { .. },
                     FileType::RegularFile | FileType::Symlink | FileType::Directory,
-                ) => add(sums.get(&number).map_or(&[][..], |sum| &sum[..])),
-                (Content::Of { .. }, _) => add(&item.device.to_le_bytes()),
-            }
+                ) => ("hash", sums.get(&number).map_or(&[], |sum| sum)),
+                (Content::Of { .. }, _) => ("device", &device),
+            };
+            add(what.as_bytes());
+            add(bytes);
         }
         Ok(hasher.finalize().into())
     }
