@@ -34,7 +34,7 @@ pub(crate) async fn here(node: &Node, name: &str) -> Result<Option<Image>, Image
 }
 
 /// Whether a name has the digest of an index, and that image of it is for another platform: a build may have fetched it.
-fn is_wrong_one(name: &str, manifest: &Digest, platform: &Platform) -> bool {
+pub(crate) fn is_wrong_one(name: &str, manifest: &Digest, platform: &Platform) -> bool {
     let is_of_index = |name: Reference| name.digest().is_some_and(|digest| digest != manifest);
     name.parse().is_ok_and(is_of_index) && host::platform().rank(platform).is_none()
 }

@@ -138,9 +138,10 @@ impl Singles {
         let here = here.map_err(|error| invalid(&error))?;
         let wanted = platform.as_ref().map(Platform::from);
         // What is here for another platform is not what was asked for.
-        let is_it =
-            |found: &Platform| wanted.as_ref().is_none_or(|wanted| wanted.rank(found).is_some());
-        let here = here.filter(|image| is_it(&image.platform));
+        let here = here.filter(|image| match &wanted {
+            Some(wanted) => wanted.rank(&image.platform).is_some(),
+            None => !container::images::is_wrong_one(name, &image.manifest_digest, &image.platform),
+        });
         let reference = || Reference::from_str(name).map_err(|error| invalid(&error));
         match (pull, here) {
             ("" | "missing" | "never", Some(image)) => Ok(image),

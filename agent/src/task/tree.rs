@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 
+use shoal_image::{remove_file, remove_tree};
 use shoal_proto::time::system_time;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{FileEntry, FileTree};
@@ -15,8 +16,8 @@ use shoal_runtime::IdRange;
 /// Makes the tree at a path, in the place of what an attempt before has left there.
 pub(super) fn write(tree: &FileTree, at: &Path, range: Option<IdRange>) -> io::Result<()> {
     match fs::symlink_metadata(at) {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(at)?,
-        Ok(_) => fs::remove_file(at)?,
+        Ok(found) if found.is_dir() => remove_tree(at)?,
+        Ok(_) => remove_file(at)?,
         Err(_) => {}
     }
     if let Some(folder) = at.parent() {
@@ -118,6 +119,23 @@ mod tests {
         let single = FileTree { entries: vec![entry("", 0o644, data("x"))] };
         write(&single, &at, None).unwrap();
         assert_eq!(fs::read_to_string(&at).unwrap(), "x");
+    }
+
+    #[test]
+    fn what_a_container_has_left_may_be_of_any_depth() {
+        use rustix::fs::{Mode, OFlags, mkdirat, openat};
+        let folder = tempfile::tempdir().unwrap();
+        let (at, tree) =
+            (folder.path().join("t"), FileTree { entries: vec![entry("", 0o755, None)] });
+        write(&tree, &at, None).unwrap();
+        let mut deepest = std::os::fd::OwnedFd::from(File::open(&at).unwrap());
+        for _ in 0..30_000 {
+            mkdirat(&deepest, "d", Mode::RWXU).unwrap();
+            deepest = openat(&deepest, "d", OFlags::DIRECTORY, Mode::empty()).unwrap();
+        }
+        drop(deepest);
+        write(&tree, &at, None).unwrap();
+        assert_eq!(fs::read_dir(&at).unwrap().count(), 0);
     }
 
     #[test]
