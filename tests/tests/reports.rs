@@ -176,7 +176,6 @@ impl Drop for Follower {
     }
 }
 
-/// docker/cli#5305: `logs -f` ends with a restart.
 /// As `ctl service logs web | less` is.
 #[test]
 fn a_reader_of_logs_who_does_not_read_on_keeps_no_node_from_its_managers() {
@@ -205,6 +204,7 @@ fn a_reader_of_logs_who_does_not_read_on_keeps_no_node_from_its_managers() {
     create("next", "sleep 1000");
 }
 
+/// docker/cli#5305: `logs -f` ends with a restart.
 #[test]
 fn logs_are_followed_through_restarts_and_new_tasks() {
     let _turn = turn();
