@@ -129,12 +129,11 @@ fn has_run_out(credentials: &Credentials) -> bool {
     certificate.identity().role == NodeRole::Worker && certificate.expires_at() <= SystemTime::now()
 }
 
-/// For the session, and for logs. Those have a connection of their own, made when it is needed: what a slow reader has not
-/// taken fills its window (RFC 9113, section 5.2), and heartbeats would wait behind it.
+/// The session's connection, and where it leads: logs have others.
 async fn connect(
     managers: &Managers,
     credentials: &Credentials,
-) -> anyhow::Result<(Channel, Channel)> {
+) -> anyhow::Result<(Channel, Endpoint)> {
     let address = managers.next().context("no manager is known")?;
     let endpoint = Endpoint::from_shared(format!("https://{address}"))?
         .tls_config(credentials.current().client_config())?
@@ -145,7 +144,7 @@ async fn connect(
         .tcp_nodelay(true);
     let session = endpoint.connect().await;
     let session = session.with_context(|| format!("can't reach the manager at {address}"))?;
-    Ok((session, endpoint.connect_lazy()))
+    Ok((session, endpoint))
 }
 
 async fn hold(
@@ -158,7 +157,7 @@ async fn hold(
 ) -> anyhow::Result<End> {
     let mut renewed = credentials.watch();
     renewed.mark_unchanged();
-    let (channel, for_logs) = connect(managers, credentials).await?;
+    let (channel, manager) = connect(managers, credentials).await?;
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
     let mut volumes = node.volumes.names();
     let mut trouble = node.trouble.subscribe();
@@ -196,7 +195,7 @@ async fn hold(
     };
     node.reports.resend_all();
     let _uplink = node.uplink.open(channel);
-    let mut logs = logs::Publishers::new(node.clone(), for_logs);
+    let mut logs = logs::Publishers::new(node.clone(), manager);
     let mut heartbeat = tokio::time::interval(HEARTBEAT);
     heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut number = 0;

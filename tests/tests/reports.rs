@@ -178,7 +178,7 @@ impl Drop for Follower {
 
 /// As `ctl service logs web | less` is.
 #[test]
-fn a_reader_of_logs_who_does_not_read_on_keeps_no_node_from_its_managers() {
+fn a_reader_of_logs_who_does_not_read_on_holds_up_neither_the_node_nor_other_readers() {
     let _turn = turn();
     if skip() {
         return;
@@ -198,9 +198,17 @@ fn a_reader_of_logs_who_does_not_read_on_keeps_no_node_from_its_managers() {
     // Until all buffers on the way are full, and longer than a node may be silent.
     sleep(Duration::from_secs(8));
     let log = agent.log();
+    let mut other = Command::new("timeout");
+    other
+        .arg("30")
+        .arg(binary("ctl"))
+        .arg("--host")
+        .arg(format!("unix://{}", agent.socket().display()));
+    let other = other.args(["service", "logs", "--tail", "1", "loud"]).output().unwrap();
     reader.kill().unwrap();
     reader.wait().unwrap();
     assert!(!log.contains("has been silent"), "{log}");
+    assert!(String::from_utf8_lossy(&other.stdout).contains("last"), "{other:?}");
     create("next", "sleep 1000");
 }
 

@@ -11,7 +11,7 @@ use shoal_runtime::{LogQuery, LogReader};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::node::Node;
 
@@ -24,36 +24,54 @@ const BATCH_BYTES: usize = 1 << 20;
 const BACKLOG: usize = 4;
 /// How often a log that is followed is looked at.
 const POLL: Duration = Duration::from_millis(100);
+/// Connections for logs at the most, beyond which readers share them. What a slow reader has not taken fills the window of
+/// its connection (RFC 9113, section 5.2), and all else there waits behind it.
+const CONNECTIONS: usize = 8;
 
 /// The subscriptions of a session; they end with it.
 pub(super) struct Publishers {
     node: Node,
-    channel: Channel,
-    running: BTreeMap<String, JoinHandle<()>>,
+    manager: Endpoint,
+    /// Made when they are needed.
+    connections: Vec<Channel>,
+    /// With the number of the connection.
+    running: BTreeMap<String, (usize, JoinHandle<()>)>,
 }
 
 impl Publishers {
-    pub(super) fn new(node: Node, channel: Channel) -> Self {
-        Self { node, channel, running: BTreeMap::new() }
+    pub(super) fn new(node: Node, manager: Endpoint) -> Self {
+        Self { node, manager, connections: Vec::new(), running: BTreeMap::new() }
     }
 
     pub(super) fn take(&mut self, subscription: LogSubscription) {
-        self.running.retain(|_, publisher| !publisher.is_finished());
+        self.running.retain(|_, (_, publisher)| !publisher.is_finished());
         if subscription.close {
-            if let Some(publisher) = self.running.remove(&subscription.id) {
+            if let Some((_, publisher)) = self.running.remove(&subscription.id) {
                 publisher.abort();
             }
             return;
         }
         let id = subscription.id.clone();
-        let publisher = publish(self.node.clone(), self.channel.clone(), subscription);
-        self.running.insert(id, tokio::spawn(publisher));
+        let number = self.least_used();
+        let publisher = publish(self.node.clone(), self.connections[number].clone(), subscription);
+        self.running.insert(id, (number, tokio::spawn(publisher)));
+    }
+
+    /// The number of a connection that is there.
+    fn least_used(&mut self) -> usize {
+        let readers =
+            |number: &usize| self.running.values().filter(|(own, _)| own == number).count();
+        let number = (0..CONNECTIONS).min_by_key(readers).unwrap_or_default();
+        if number == self.connections.len() {
+            self.connections.push(self.manager.connect_lazy());
+        }
+        number
     }
 }
 
 impl Drop for Publishers {
     fn drop(&mut self) {
-        self.running.values().for_each(JoinHandle::abort);
+        self.running.values().for_each(|(_, publisher)| publisher.abort());
     }
 }
 
