@@ -5,11 +5,13 @@ mod abi;
 mod bpf;
 mod compile;
 mod condition;
+mod interfaces;
 mod profile;
 mod width;
 
 use abi::Abi;
 use profile::{Host, Profile};
+use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
 use crate::error::RuntimeError;
@@ -63,7 +65,14 @@ impl Program {
 /// The default profile for a container with those capabilities (`CAP_…`): some rules hold only
 /// with or without one.
 pub(crate) fn default_program(capabilities: u64) -> Result<Option<Program>, RuntimeError> {
-    program(DEFAULT, capabilities)
+    let mut program = program(DEFAULT, capabilities)?;
+    // With `SYS_ADMIN` it can make namespaces of its own.
+    let administers = CapabilitySet::NET_ADMIN | CapabilitySet::SYS_ADMIN;
+    if let Some(program) = program.as_mut().filter(|_| capabilities & administers.bits() == 0) {
+        let guard = interfaces::guard(Abi::NATIVE.family());
+        program.code.splice(..0, guard.iter().map(|one| (one.code, one.jt, one.jf, one.k)));
+    }
+    Ok(program)
 }
 
 /// The same of a profile in Docker's JSON form. None when it is empty, which means no filter.

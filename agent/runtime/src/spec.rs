@@ -15,9 +15,6 @@ use oci_spec::runtime::{
 use rustix::fs::{FileType, RawDir};
 use shoal_files::{Folder, device};
 
-use crate::apparmor;
-use crate::request::AppArmor;
-
 /// Hidden: what would tell of or reach into the host (Docker's list; see [`masked`] for the rest of
 /// it).
 const MASKED: [&str; 12] = [
@@ -117,8 +114,6 @@ pub struct ContainerOptions {
     pub privileged: bool,
     /// Nothing hidden or write-protected.
     pub unconfined_paths: bool,
-    /// The default profile protects all of /proc; without it mounts do.
-    pub apparmor: AppArmor,
     /// Columns and rows of its terminal at its start; 0: unknown.
     pub console_size: (u32, u32),
     /// Domain name in the container.
@@ -227,7 +222,7 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
     let devices = options.devices.iter().map(device).collect::<Result<Vec<_>, _>>()?;
     let linux = LinuxBuilder::default()
         .masked_paths(if open { Vec::new() } else { masked() })
-        .readonly_paths(if open { Vec::new() } else { read_only(&options.apparmor) })
+        .readonly_paths(if open { Vec::new() } else { read_only() })
         .sysctl(options.sysctls.clone().into_iter().collect::<HashMap<_, _>>())
         .devices(devices)
         .resources(resources(&options)?)
@@ -262,12 +257,9 @@ fn masked() -> Vec<String> {
 
 /// What is write-protected on this host: all of procfs that is no process's. The kernel has each of those files once,
 /// for everybody, and whoever is root in a container could change its owner and rights through a mount that he may
-/// write to. AppArmor's profile forbids the same without fifty mounts.
-fn read_only(confined_by: &AppArmor) -> Vec<String> {
+/// write to. AppArmor is no help: it goes by paths, which a descriptor from another container does not have.
+fn read_only() -> Vec<String> {
     let mut paths = BTreeSet::from(READ_ONLY.map(str::to_owned));
-    if *confined_by == AppArmor::Default && apparmor::is_default_loaded() {
-        return paths.into_iter().collect();
-    }
     // Processes come last, and are not asked for: that may be thousands.
     let mut buffer = Vec::with_capacity(1 << 10);
     let Ok(procfs) = Folder::at(Path::new("/proc")) else { return paths.into_iter().collect() };

@@ -278,7 +278,6 @@ fn options(
         device_rules: spec.device_cgroup_rules.clone(),
         privileged: spec.privileged,
         unconfined_paths: security.unconfined_paths,
-        apparmor: security.apparmor,
         annotations: spec.annotations.clone().into_iter().collect(),
         ..ContainerOptions::default()
     };

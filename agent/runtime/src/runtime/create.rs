@@ -172,7 +172,13 @@ impl Runtime {
         };
         let (pid, is_being_made) = init()?;
         let path = PathBuf::from(format!("/proc/{pid}/ns/{kind}"));
-        let opened = fs::File::open(&path).map_err(RuntimeError::io("open", &path));
+        // The first thread has none when it has ended before the others.
+        let opened = fs::File::open(&path).or_else(|error| {
+            let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+            let mut files = threads.map(|thread| thread.path().join("ns").join(kind));
+            files.find_map(|file| fs::File::open(file).ok()).ok_or(error)
+        });
+        let opened = opened.map_err(RuntimeError::io("open", &path));
         // Still the same: what was opened is its.
         match init()? == (pid, is_being_made) {
             true => opened.map(NamespaceFile),

@@ -138,6 +138,14 @@ const IPC: (u32, &[(&str, u64)]) = (
 );
 
 impl Abi {
+    /// All that a machine of this one runs.
+    pub(super) fn family(self) -> &'static [Self] {
+        match self {
+            Self::X86_64 | Self::X86 | Self::X32 => &[Self::X86_64, Self::X86, Self::X32],
+            Self::Aarch64 | Self::Arm => &[Self::Aarch64, Self::Arm],
+        }
+    }
+
     pub(super) const NATIVE: Self =
         if cfg!(target_arch = "x86_64") { Self::X86_64 } else { Self::Aarch64 };
 

@@ -21,8 +21,8 @@ use super::profile::{Action, Argument, Host, Operator, Profile, Rule};
 use super::width;
 use crate::sys::Filter;
 
-const OFFSET_NR: u32 = 0;
-const OFFSET_ARCH: u32 = 4;
+pub(super) const OFFSET_NR: u32 = 0;
+pub(super) const OFFSET_ARCH: u32 = 4;
 /// SECCOMP_RET_KILL_THREAD: programs of an architecture that the profile doesn't name.
 const KILL: u32 = 0;
 const ENOSYS: u16 = 38;
@@ -208,7 +208,7 @@ fn search(ranges: &[Range]) -> Vec<Filter> {
     code
 }
 
-fn errno(number: u16) -> u32 {
+pub(super) fn errno(number: u16) -> u32 {
     0x0005_0000 | u32::from(number)
 }
 

@@ -337,3 +337,20 @@ fn what_cannot_be_done_is_said() {
         assert!(error.contains(words), "{profile}: {error}");
     }
 }
+
+#[test]
+fn no_interface_is_changed_by_who_administers_none() {
+    const NET_ADMIN: u64 = 1 << 12;
+    for (capabilities, answer) in [(0, errno(libc::EPERM)), (NET_ADMIN, ALLOW), (ADMIN, ALLOW)] {
+        let program = default_program(capabilities).unwrap().unwrap();
+        for abi in Abi::NATIVE.family() {
+            let call = |name, second| {
+                run(&program, *abi, abi.number(name).unwrap(), [3, second, 0, 0, 0, 0])
+            };
+            for changes in [0x8914, 1 << 32 | 0x8922, 0x89b0] {
+                assert_eq!((call("ioctl", changes), call("read", changes)), (answer, ALLOW));
+            }
+            assert_eq!(call("ioctl", 0x8913), ALLOW, "SIOCGIFFLAGS");
+        }
+    }
+}

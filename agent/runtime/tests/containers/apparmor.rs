@@ -3,7 +3,6 @@
 
 use std::fs;
 
-use shoal_runtime::spec::ContainerOptions;
 use shoal_runtime::{AppArmor, CreateRequest, ExecRequest, Seccomp};
 
 use super::fixture::Fixture;
@@ -28,13 +27,9 @@ pub(super) fn its_default_profile_holds(fixture: &Fixture) {
         request.apparmor = AppArmor::Unconfined;
     });
     assert!(output.starts_with("unconfined\n") && output.contains("mounted"), "{output}");
-    // What the profile keeps safe is the host's still: the same rights as before, so that it harms nobody.
-    let without = |options: &mut ContainerOptions| options.apparmor = AppArmor::Unconfined;
-    let mut request =
-        fixture.request("own", &["busybox", "chmod", "444", "/proc/cpuinfo"], without);
-    request.apparmor = AppArmor::Unconfined;
-    fixture.start("own", request);
-    assert_ne!(fixture.wait("own").code, 0);
+    // What is the host's does not rest on the profile, which knows no path of a descriptor from another container.
+    let line = "grep -c -e ' /proc/cpuinfo ro' -e ' /proc/sysvipc ro' /proc/self/mountinfo";
+    assert_eq!(fixture.sh(line, |_| {}).1, "2\n");
     let mut request = fixture.request("box", &["sleep", "1000"], |_| {});
     request.init = true;
     fixture.start("box", request);
