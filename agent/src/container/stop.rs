@@ -15,6 +15,8 @@ use crate::node::Node;
 /// As Docker's.
 const GRACE: Duration = Duration::from_secs(10);
 const KILL_AGAIN: Duration = Duration::from_secs(1);
+/// For the stop signal to be sent, where the grace time is shorter.
+const SIGNAL_PATIENCE: Duration = Duration::from_secs(3);
 
 /// The container's stop signal: its own, its image's, or SIGTERM.
 pub(crate) fn stop_signal(spec: &ContainerSpec, image: Option<&str>) -> i32 {
@@ -56,7 +58,9 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
             // A signal reaches nobody who is frozen.
             if runtime.is_paused(&id) { runtime.pause(&id, false) } else { Ok(()) }
         });
-        if asked.await.is_ok() && tokio::time::timeout(grace, ended()).await.is_ok() {
+        // The container can make its shim hang.
+        let asked = tokio::time::timeout(grace.max(SIGNAL_PATIENCE), asked).await;
+        if matches!(asked, Ok(Ok(()))) && tokio::time::timeout(grace, ended()).await.is_ok() {
             return;
         }
     }

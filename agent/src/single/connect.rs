@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{ContainerConfig, ContainerNetwork, ContainerRecord};
+use shoal_proto::v1::{ContainerNetwork, ContainerRecord, NetworkAttachment};
 
 use super::place::{Attached, check, is_own, networks, of_cluster};
 use super::{Single, SingleError, Singles};
@@ -35,10 +35,23 @@ impl Singles {
         all.push(wanted);
         config.spec.get_or_insert_default().network_mode.clear();
         config.networks = all;
-        self.rewire(single, config).await
+        check(&config)?;
+        let before = single.record();
+        let mut after = ContainerRecord { config: Some(config), ..before.clone() };
+        after.networks = self.place(&after).await?;
+        self.change(single, |record| move_to(record, &after));
+        let rewired = self.rewire(single, &before).await;
+        if rewired.is_err() {
+            // The first error tells more. What they are not told now they hear at its next start.
+            let _ = self.leave_others(single, &before).await;
+            self.change(single, |record| move_to(record, &before));
+            self.apply_network().await;
+        }
+        rewired
     }
 
-    /// Takes it off a network, at once when it runs.
+    /// Takes it off a network, at once when it runs. Where the managers can't be told it is cut off all the same, and this
+    /// is to be asked again.
     pub(crate) async fn disconnect(
         &self,
         single: &Arc<Single>,
@@ -65,40 +78,46 @@ impl Singles {
         }
         let mode = if all.is_empty() { "none" } else { "" };
         mode.clone_into(&mut config.spec.get_or_insert_default().network_mode);
+        let mut after = record.clone();
+        if !all.iter().any(is_own) {
+            after.address.clear();
+        }
+        let held = of_cluster(&config).into_iter().zip(record.networks.clone());
+        let held = held.filter(|(one, _)| all.contains(one));
+        after.networks = held.map(|(_, held)| held).collect();
         config.networks = all;
-        self.rewire(single, config).await
+        after.config = Some(config);
+        after.networks = self.leave_others(single, &after).await?;
+        self.change(single, |record| move_to(record, &after));
+        // It is off the network, whatever becomes of this.
+        if let Err(error) = self.rewire(single, &record).await {
+            tracing::warn!(container.id = single.id, %error, "it may lack a way out");
+        }
+        Ok(())
+    }
+
+    /// Gives up the places that the record lacks. The interfaces go first: another may get their addresses at once.
+    async fn leave_others(
+        &self,
+        single: &Single,
+        record: &ContainerRecord,
+    ) -> Result<Vec<NetworkAttachment>, SingleError> {
+        let has_own = record.config.iter().flat_map(networks).any(|one| is_own(&one));
+        let stays = |id: &str| match id == shoal_network::Network::OWN {
+            true => has_own,
+            false => record.networks.iter().any(|held| held.network_id == id),
+        };
+        let cut = self.node().network.keep_interfaces(&record.id, stays).await;
+        cut.map_err(|error| SingleError::Failed(error.to_string()))?;
+        self.place(&ContainerRecord { networks: single.record().networks, ..record.clone() }).await
     }
 
     fn name_of(&self, network: &str) -> Option<String> {
         self.node().cluster.borrow().networks.get(network).map(|network| network.name.clone())
     }
 
-    /// Changes its networks; on a failure they are as before.
+    /// Gives one that runs what its record says.
     async fn rewire(
-        &self,
-        single: &Arc<Single>,
-        config: ContainerConfig,
-    ) -> Result<(), SingleError> {
-        check(&config)?;
-        let before = single.record();
-        let mut after = before.clone();
-        after.config = Some(config.clone());
-        after.networks = self.place(&after).await?;
-        if networks(&config).iter().all(|one| !is_own(one)) {
-            after.address.clear();
-        }
-        self.change(single, |record| move_to(record, &after));
-        let rewired = self.rewire_now(single, &before).await;
-        if rewired.is_err() {
-            self.change(single, |record| move_to(record, &before));
-            // The first error tells more. What they are not told now they hear later.
-            let _ = self.place(&before).await;
-            self.apply_network().await;
-        }
-        rewired
-    }
-
-    async fn rewire_now(
         &self,
         single: &Arc<Single>,
         before: &ContainerRecord,
@@ -196,7 +215,7 @@ fn move_to(record: &mut ContainerRecord, other: &ContainerRecord) {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::{ContainerSpec, ContainerStateInfo, ContainerStatus};
+    use shoal_proto::v1::{ContainerConfig, ContainerSpec, ContainerStateInfo, ContainerStatus};
 
     use super::*;
 

@@ -18,6 +18,19 @@ pub(crate) fn become_deaf() -> io::Result<()> {
     holder.wait().map(drop)
 }
 
+/// Its shim comes to read its output, and finds the lock held.
+pub(crate) fn hang_shim() -> io::Result<()> {
+    let output = std::fs::File::open("/proc/self/fd/1")?;
+    let (full, _other) = UnixStream::pair()?;
+    while rustix::net::send(&full, &[0; 4096], rustix::net::SendFlags::DONTWAIT).is_ok() {}
+    let _holder = std::thread::spawn(move || {
+        while splice(&output, None, &full, None, 4096, SpliceFlags::empty()).is_ok() {}
+    });
+    loop {
+        rustix::io::write(io::stdout(), &[b'\n'; 4096])?;
+    }
+}
+
 /// Holds the lock of its standard output.
 pub(crate) fn hold() -> io::Result<()> {
     let (silent, _other) = UnixStream::pair()?;

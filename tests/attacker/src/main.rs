@@ -15,7 +15,7 @@ use std::process::ExitCode;
 
 const USAGE: &str = "attacker read FILE | write FILE | reach FILE... | swap A B TIMES | \
                      replace FOLDER TARGET TIMES | close FILE | descriptors FLAG | writable | \
-                     datagram ADDRESS | wrapped NODE ADDRESS | deaf | hold";
+                     datagram ADDRESS | wrapped NODE ADDRESS | deaf | hang | hold";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -33,6 +33,7 @@ fn main() -> ExitCode {
         ["descriptors", flag] => hunt::descriptors(flag),
         ["close", file] => close(file),
         ["deaf"] => deaf::become_deaf(),
+        ["hang"] => deaf::hang_shim(),
         ["hold"] => deaf::hold(),
         ["writable"] => hunt::program(),
         ["datagram", victim] => wrap::plain(victim),

@@ -189,6 +189,25 @@ fn a_first_process_that_no_signal_ends_is_killed_with_all_others() {
 }
 
 #[test]
+fn a_container_that_makes_its_shim_hang_leaves_its_network_and_is_stopped() {
+    let Some(lab) = Lab::open() else { return };
+    let (agent, image) = (&lab.agent, lab.plain());
+    agent.must(&["network", "create", "--subnet", "10.44.0.0/24", "back"]);
+    let run = ["run", "-d", "--network", "back", "--ip", "10.44.0.9", "--name"];
+    agent.must(&[&run[..], &["evil", &image, "attacker", "hang"]].concat());
+    let answers = || agent.host.run("ip", &["route", "show", "10.44.0.9"]);
+    assert_ne!(answers(), "");
+    let shims = || agent.host.run("ps", &["-eo", "stat,args"]);
+    let id = agent.must(&["ps", "-q", "--no-trunc"]);
+    let hangs = |line: &str| line.starts_with('D') && line.contains(id.trim());
+    shoal_tests::until("its shim hangs", shims, |all| all.lines().any(hangs));
+    agent.must(&["network", "disconnect", "back", "evil"]);
+    assert_eq!(answers(), "");
+    agent.must(&[&run[..], &["next", &image, "sleep", "1000"]].concat());
+    agent.must(&["stop", "-t", "1", "evil"]);
+}
+
+#[test]
 fn an_exec_that_has_its_threads_traced_ends_and_so_does_its_container() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("traced", json!({"Cmd": ["sleep", "1000"]}), |root| {

@@ -215,20 +215,33 @@ impl Engine {
             return Ok(());
         }
         for container in self.containers()? {
-            let path = self.record(&container);
-            // It may be detached meanwhile.
-            let all = record::parse(&fs::read_to_string(&path).unwrap_or_default());
-            let (gone, kept): (Vec<_>, Vec<_>) =
-                all.into_iter().partition(|one| networks.contains(&one.network.as_str()));
-            if gone.is_empty() {
-                continue;
-            }
-            for device in gone {
-                link::delete(&self.shared.netlink, &device.outer).await?;
-            }
-            if let Ok(mut file) = fs::File::options().write(true).truncate(true).open(&path) {
-                file.write_all(record::text(&kept).as_bytes()).map_err(NetworkError::io(&path))?;
-            }
+            self.keep_interfaces(&container, |network| !networks.contains(&network)).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes a container off all networks but those whose ids are `wanted`, from outside: nothing in it can stand in the way.
+    /// They are gone when this returns.
+    ///
+    /// # Errors
+    /// The kernel refuses, or the record of them can't be written.
+    pub async fn keep_interfaces(
+        &self,
+        container: &str,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Result<(), NetworkError> {
+        let path = self.record(container);
+        // It may be detached meanwhile.
+        let all = record::parse(&fs::read_to_string(&path).unwrap_or_default());
+        let (kept, gone): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| wanted(&one.network));
+        if gone.is_empty() {
+            return Ok(());
+        }
+        for device in gone {
+            link::delete(&self.shared.netlink, &device.outer).await?;
+        }
+        if let Ok(mut file) = fs::File::options().write(true).truncate(true).open(&path) {
+            file.write_all(record::text(&kept).as_bytes()).map_err(NetworkError::io(&path))?;
         }
         Ok(())
     }
