@@ -4,28 +4,37 @@
 //! mount namespace, of which the kernel takes none; and an ssh agent talks to its own user and to root alone.
 //!
 //! Each socket has a thread of its own. Before Linux 6.16 a command can send descriptors along, which are closed for whoever reads; and to
-//! close a pipe waits for its lock, for as long as the command holds that.
+//! close a pipe waits for its lock, for as long as the command holds that. To close a socket that lingers waits until a
+//! signal comes (socket(7), `SO_LINGER`).
 
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::thread::JoinHandleExt;
 use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
+use std::time::Duration;
 
 use nix::fcntl::OFlag;
+use nix::sys::pthread::pthread_kill;
+use nix::sys::signal::Signal;
 use tokio::io::copy_bidirectional;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::oneshot;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Connections of one command at the same time: each takes files that the whole node needs.
 const MOST: usize = 32;
 /// Sockets of one command.
 const MOST_SOCKETS: usize = 8;
+/// Between two signals to a thread that is to end.
+const WAKE_AGAIN: Duration = Duration::from_millis(100);
 
 /// Sockets that lead to others, as long as this is there.
 #[derive(Default)]
-pub(super) struct Relays(Vec<oneshot::Sender<()>>);
+pub(super) struct Relays(Vec<DropGuard>);
 
 impl Relays {
     /// Makes a socket that leads to the one at `agent`.
@@ -54,19 +63,36 @@ impl Relays {
         listener.set_nonblocking(true)?;
         // Where the kernel can't, there is the thread.
         let _ = shoal_runtime::refuse_descriptors(listener.as_fd());
-        let (holder, released) = oneshot::channel::<()>();
-        std::thread::Builder::new().name("ssh-relay".to_owned()).spawn(move || {
+        let holder = CancellationToken::new();
+        let released = holder.clone();
+        let thread = std::thread::Builder::new().name("ssh-relay".to_owned()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
             runtime.block_on(async {
                 tokio::select! {
                     () = serve(UnixListener::from_std(listener)?, agent) => {}
-                    _ = released => {}
+                    () = released.cancelled() => {}
                 }
                 io::Result::Ok(())
             })
         })?;
-        self.0.push(holder);
+        self.0.push(holder.clone().drop_guard());
+        tokio::spawn(async move {
+            holder.cancelled().await;
+            wake_until_ended(thread).await
+        });
         Ok(())
+    }
+}
+
+async fn wake_until_ended<T>(thread: JoinHandle<T>) -> io::Result<()> {
+    loop {
+        tokio::time::sleep(WAKE_AGAIN).await;
+        if thread.is_finished() {
+            return Ok(());
+        }
+        // One that nobody handles wakes nobody.
+        let _handled = signal(SignalKind::from_raw(Signal::SIGURG as i32))?;
+        pthread_kill(thread.as_pthread_t(), Signal::SIGURG)?;
     }
 }
 
@@ -130,8 +156,19 @@ mod tests {
         assert!(relays.lead(&deep.join("file"), dir.path(), 0o600, owner).is_err());
     }
 
-    #[test]
-    fn no_descriptor_is_taken_where_the_kernel_can_refuse_it() {
+    #[tokio::test]
+    async fn a_thread_that_closes_a_lingering_socket_is_ended() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        while io::Write::write(&mut socket, &[0; 1 << 16]).is_ok() {}
+        rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::from_secs(600))).unwrap();
+        let ended = wake_until_ended(std::thread::spawn(|| drop(socket)));
+        tokio::time::timeout(Duration::from_secs(60), ended).await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn no_descriptor_is_taken_where_the_kernel_can_refuse_it() {
         use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
         let dir = tempfile::tempdir().unwrap();
