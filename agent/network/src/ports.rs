@@ -1,9 +1,29 @@
 //! Who holds a port of the host's, for a message that helps.
 
-use std::fs;
+mod budget;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
+
+use budget::Budget;
 
 use crate::desired::Protocol;
+
+/// The state of a socket of TCP's that listens. Those are listed first.
+const LISTENS: &str = "0A";
+
+static FOR_SOCKETS: Budget = Budget::new();
+static FOR_PROCESSES: Budget = Budget::new();
+/// What was found last for each port: a socket's inode, and its program.
+static PROGRAMS: Mutex<BTreeMap<(Protocol, u16), (String, String)>> = Mutex::new(BTreeMap::new());
+
+/// The time for a search is over.
+#[derive(Debug, PartialEq, Eq)]
+struct Late;
 
 /// Where the kernel lists sockets.
 fn tables(protocol: Protocol) -> &'static [&'static str] {
@@ -14,14 +34,38 @@ fn tables(protocol: Protocol) -> &'static [&'static str] {
     }
 }
 
-/// Whether somebody listens on the port, and only for programs on this host.
+/// The inodes and addresses of the sockets that listen on the port.
+fn listening(protocol: Protocol, port: u16, until: Instant) -> Result<Vec<(String, IpAddr)>, Late> {
+    let mut found = Vec::new();
+    for table in tables(protocol).iter().filter_map(|table| File::open(table).ok()) {
+        in_time(until)?;
+        for line in BufReader::new(table).lines().map_while(Result::ok).skip(1) {
+            in_time(until)?;
+            // `sl local_address rem_address st … inode`; numbers in addresses are hexadecimal.
+            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+            let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else { continue };
+            if protocol == Protocol::Tcp && state != LISTENS {
+                break;
+            }
+            if local
+                .rsplit_once(':')
+                .is_some_and(|(_, own)| u16::from_str_radix(own, 16) == Ok(port))
+            {
+                found.extend(address(&line).map(|address| (inode.to_owned(), address)));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn in_time(until: Instant) -> Result<(), Late> {
+    if Instant::now() < until { Ok(()) } else { Err(Late) }
+}
+
+/// Whether somebody is seen to listen on the port, and only for programs on this host.
 pub(crate) fn is_on_loopback_alone(protocol: Protocol, port: u16) -> bool {
-    let lists = tables(protocol).iter().filter_map(|table| fs::read_to_string(table).ok());
-    let lists: Vec<String> = lists.collect();
-    let lines = lists.iter().flat_map(|list| list.lines().skip(1));
-    let mut listening = lines.filter(|line| listening_inode(line, protocol, port).is_some());
-    let is_loopback = |line: &str| address(line).is_some_and(|address| address.is_loopback());
-    listening.next().is_some_and(is_loopback) && listening.all(is_loopback)
+    let found = FOR_SOCKETS.spend(|until| listening(protocol, port, until)).unwrap_or_default();
+    !found.is_empty() && found.iter().all(|(_, address)| address.is_loopback())
 }
 
 /// The local address of a line: words of four bytes, each as a number of this machine's.
@@ -36,36 +80,43 @@ fn address(line: &str) -> Option<IpAddr> {
     }
 }
 
-/// Who listens on the port, and where: `nginx (pid 4711, nginx.service) at 0.0.0.0:80`. None when nobody does any more.
+/// Who listens on the port, and where: `nginx (pid 4711, nginx.service) at 0.0.0.0:80`. None when nobody is seen to.
 pub(crate) fn owner(protocol: Protocol, port: u16) -> Option<String> {
-    let (inode, address) = tables(protocol).iter().find_map(|table| {
-        let text = fs::read_to_string(table).ok()?;
-        let mut lines = text.lines().skip(1);
-        lines.find_map(|line| listening_inode(line, protocol, port).zip(address(line)))
-    })?;
-    // No process has the kernel's own sockets, nor can all be seen from a container.
-    let program = program(&inode).unwrap_or_else(|| "the kernel, as for NFS,".to_owned());
+    let found = FOR_SOCKETS.spend(|until| listening(protocol, port, until)).ok()?;
+    let (inode, address) = found.into_iter().next()?;
+    let mut programs = PROGRAMS.lock().unwrap_or_else(PoisonError::into_inner);
+    let known = programs.get(&(protocol, port)).filter(|(known, _)| *known == inode).cloned();
+    let search = || FOR_PROCESSES.spend(|until| program(&inode, until));
+    let program = match known.map_or_else(search, |(_, program)| Ok(Some(program))) {
+        Ok(Some(program)) => {
+            programs.insert((protocol, port), (inode, program.clone()));
+            program
+        }
+        // No process has the kernel's own sockets, nor can all be seen from a container.
+        Ok(None) => "the kernel, as for NFS,".to_owned(),
+        Err(Late) => "a program (`ss -lnp` tells which)".to_owned(),
+    };
     Some(format!("{program} at {}", SocketAddr::new(address, port)))
 }
 
 /// The process that has a socket open, with its pid and the service of systemd's that it is of.
-fn program(inode: &str) -> Option<String> {
+fn program(inode: &str, until: Instant) -> Result<Option<String>, Late> {
     let wanted = format!("socket:[{inode}]");
-    for process in fs::read_dir("/proc").ok()?.flatten() {
+    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        in_time(until)?;
         let name = process.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
-        let Ok(descriptors) = fs::read_dir(process.path().join("fd")) else { continue };
-        let holds = descriptors.flatten().any(|descriptor| {
-            fs::read_link(descriptor.path()).is_ok_and(|target| target.as_os_str() == &*wanted)
-        });
-        if holds {
-            let read = |file| fs::read_to_string(process.path().join(file)).unwrap_or_default();
-            let (command, cgroups) = (read("comm"), read("cgroup"));
-            let unit = unit(&cgroups).map(|unit| format!(", {unit}")).unwrap_or_default();
-            return Some(format!("{} (pid {pid}{unit})", command.trim()));
+        for descriptor in fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten() {
+            in_time(until)?;
+            if fs::read_link(descriptor.path()).is_ok_and(|target| target.as_os_str() == &*wanted) {
+                let read = |file| fs::read_to_string(process.path().join(file)).unwrap_or_default();
+                let (command, cgroups) = (read("comm"), read("cgroup"));
+                let unit = unit(&cgroups).map(|unit| format!(", {unit}")).unwrap_or_default();
+                return Ok(Some(format!("{} (pid {pid}{unit})", command.trim())));
+            }
         }
     }
-    None
+    Ok(None)
 }
 
 /// The innermost service of systemd's in a process's cgroups (`HIERARCHY:CONTROLLERS:PATH`, cgroups(7)): what one stops
@@ -73,15 +124,6 @@ fn program(inode: &str) -> Option<String> {
 fn unit(cgroups: &str) -> Option<&str> {
     let paths = cgroups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     paths.flat_map(|path| path.split('/')).rfind(|part| part.ends_with(".service"))
-}
-
-/// `sl local_address rem_address st … inode`; addresses are hexadecimal, state 0A listens.
-fn listening_inode(line: &str, protocol: Protocol, port: u16) -> Option<String> {
-    let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-    let (_, local_port) = fields.get(1)?.rsplit_once(':')?;
-    let matches = u16::from_str_radix(local_port, 16) == Ok(port);
-    let listening = protocol != Protocol::Tcp || *fields.get(3)? == "0A";
-    (matches && listening).then(|| fields.get(9).map(|&inode| inode.to_owned())).flatten()
 }
 
 #[cfg(test)]
@@ -95,6 +137,12 @@ mod tests {
         let owner = owner(Protocol::Tcp, own.port()).unwrap();
         let pid = format!(" (pid {}", std::process::id());
         assert!(owner.contains(&pid) && owner.ends_with(&format!(" at {own}")), "{owner}");
+    }
+
+    #[test]
+    fn no_search_goes_on_beyond_its_time() {
+        assert_eq!(program("1", Instant::now()), Err(Late));
+        assert_eq!(listening(Protocol::Tcp, 1, Instant::now()), Err(Late));
     }
 
     #[test]
