@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use shoal_proto::v1::NetworkSpec;
+use shoal_proto::v1::{NetworkSpec, NodeRole};
 
 use super::routed::{self, Routed};
 use super::{SHARED, subnet6};
@@ -43,18 +43,10 @@ impl Given {
 pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, String> {
     let name = &spec.name;
     let subnet = if spec.subnet.is_empty() {
-        let routed = Routed::by(store.nodes());
-        let free = |candidate: &Ipv4Net| {
-            !routed.overlaps(candidate) && network_at(store, spec, (*candidate).into()).is_none()
-        };
-        let of_length = |length| {
-            let ranges =
-                POOLS.iter().flat_map(move |pool| pool.subnets(length).into_iter().flatten());
-            ranges.into_iter().find(free)
-        };
-        let shared = (spec.name == SHARED).then(|| of_length(SHARED_PREFIX_LENGTH)).flatten();
-        let found = shared.or_else(|| of_length(PREFIX_LENGTH));
-        found.or_else(|| least_routed(store, spec)).ok_or_else(|| {
+        let ranges = Ranges::of(store, spec);
+        let shared = (spec.name == SHARED).then(|| ranges.free(SHARED_PREFIX_LENGTH)).flatten();
+        let found = shared.or_else(|| ranges.free(PREFIX_LENGTH));
+        found.or_else(|| ranges.least_routed()).ok_or_else(|| {
             let pools = POOLS.map(|pool| pool.to_string()).join(", ");
             format!("network {name}: every range of {pools} is taken; give it a subnet")
         })?
@@ -95,16 +87,51 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, String>
 /// How many ranges of each pool are looked at when hosts have routes to all of them.
 const LOOKED_AT: usize = 64;
 
-/// Where routes of some hosts cover all pools, as one to a VPN can, the others still have networks: the range that the
-/// fewest nodes have a route to. Those refuse its tasks when it does them harm.
-fn least_routed(store: &Store, spec: &NetworkSpec) -> Option<Ipv4Net> {
-    let ranges = |pool: &Ipv4Net| pool.subnets(PREFIX_LENGTH).into_iter().flatten().take(LOOKED_AT);
-    let free = POOLS.iter().flat_map(ranges).filter(|range| {
-        let range = IpNet::from(*range);
-        network_at(store, spec, range).is_none()
-    });
-    let hosts: Vec<Routed> = store.nodes().map(|node| Routed::by([node])).collect();
-    free.min_by_key(|range| hosts.iter().filter(|host| host.overlaps(range)).count())
+/// The pools' ranges for a network. All nodes send what is for a range to its containers, and a worker says by itself which
+/// routes it has: so those choose within the first pool that the managers' leave room in, and nowhere else.
+struct Ranges<'a> {
+    store: &'a Store,
+    spec: &'a NetworkSpec,
+    by_managers: Routed,
+}
+
+impl<'a> Ranges<'a> {
+    fn of(store: &'a Store, spec: &'a NetworkSpec) -> Self {
+        let managers = store.nodes().filter(|node| node.present_role() == NodeRole::Manager);
+        Self { store, spec, by_managers: Routed::by(managers) }
+    }
+
+    /// Those of a pool that no other network has a part of.
+    fn unused(&self, pool: Ipv4Net, length: u8) -> impl Iterator<Item = Ipv4Net> {
+        let ranges = pool.subnets(length).into_iter().flatten();
+        ranges.filter(|range| network_at(self.store, self.spec, (*range).into()).is_none())
+    }
+
+    /// Of those, what no manager has a route to.
+    fn open(&self, pool: Ipv4Net, length: u8) -> impl Iterator<Item = Ipv4Net> {
+        self.unused(pool, length).filter(|range| !self.by_managers.overlaps(range))
+    }
+
+    /// One that no node has a route to. Where workers have to a whole pool, it can be the first of the next.
+    fn free(&self, length: u8) -> Option<Ipv4Net> {
+        let pools = POOLS.into_iter().map(|pool| self.open(pool, length).peekable());
+        let mut pools = pools.filter_map(|mut ranges| ranges.peek().is_some().then_some(ranges));
+        let routed = Routed::by(self.store.nodes());
+        pools.next()?.chain(pools.flatten().take(1)).find(|range| !routed.overlaps(range))
+    }
+
+    /// Where routes of some hosts cover those, as one to a VPN can, the others still have networks: the range that the
+    /// fewest nodes have a route to. Those refuse its tasks when it does them harm.
+    fn least_routed(&self) -> Option<Ipv4Net> {
+        let open = |pool| self.open(pool, PREFIX_LENGTH).take(LOOKED_AT).collect::<Vec<_>>();
+        let unused = |pool| self.unused(pool, PREFIX_LENGTH).take(LOOKED_AT);
+        let ranges = POOLS.into_iter().map(open).find(|ranges| !ranges.is_empty());
+        let ranges = ranges.unwrap_or_else(|| POOLS.into_iter().flat_map(unused).collect());
+        let hosts: Vec<Routed> = self.store.nodes().map(|node| Routed::by([node])).collect();
+        ranges
+            .into_iter()
+            .min_by_key(|range| hosts.iter().filter(|host| host.overlaps(range)).count())
+    }
 }
 
 /// No loopback, multicast, link-local or other addresses that are not a host's on a network (RFC 6890).

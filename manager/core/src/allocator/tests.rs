@@ -350,6 +350,24 @@ fn a_host_with_routes_to_everything_takes_no_network_from_the_others() {
 }
 
 #[test]
+fn a_workers_routes_lead_no_network_to_a_range_of_its_choice() {
+    for (routes, expected) in [
+        (&["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/18"][..], "10.208.0.0/22"),
+        (&["10.0.0.0/8", "172.16.0.0/16"], "10.208.0.0/22"),
+        (&["10.0.0.0/8"], "172.16.0.0/22"),
+    ] {
+        let mut cluster = Cluster::default();
+        let mut worker = node(1);
+        worker.description.host_routes = routes.iter().map(|&route| route.to_owned()).collect();
+        cluster.put(worker);
+        cluster.put(network(1, "net", ""));
+        allocate(&mut Allocator::default(), &mut cluster);
+        let given = cluster.store.networks().find_map(|network| network.subnet);
+        assert_eq!(given, expected.parse().ok(), "{routes:?}");
+    }
+}
+
+#[test]
 fn a_network_without_addresses_says_why_on_its_tasks() {
     for (subnet, gateway, error) in [
         ("10.1.0.128/25", "", "network b: 10.1.0.128/25 overlaps network a (10.1.0.0/24)"),
