@@ -31,6 +31,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use shoal_image::Shelf;
 use shoal_manager::ca::Credentials;
+use shoal_manager::turns::Turns;
 use shoal_proto::NodeId;
 use tokio::sync::watch;
 use tonic::transport::Channel;
@@ -59,6 +60,8 @@ struct Shared {
     credentials: watch::Receiver<Option<Credentials>>,
     users: Users,
     uploads: Uploads,
+    /// Of workers.
+    turns: Turns<NodeId>,
     /// Connections to managers, by their addresses.
     channels: Mutex<BTreeMap<String, Channel>>,
 }
@@ -93,7 +96,9 @@ impl Registry {
     ) -> Self {
         let shelf = node.images.shelf();
         let (users, uploads, channels) = (Users::new(), Uploads::default(), Mutex::default());
-        let shared = Shared { node, shelf, role, managers, credentials, users, uploads, channels };
+        let turns = Turns::default();
+        let shared =
+            Shared { node, shelf, role, managers, credentials, users, uploads, turns, channels };
         Self { shared: Arc::new(shared) }
     }
 

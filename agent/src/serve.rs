@@ -18,13 +18,14 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use http::{Request, Response};
 use shoal_manager::ca::Credentials;
+use shoal_manager::turns::Turns;
 use shoal_proto::FILE_DESCRIPTOR_SET;
 use shoal_proto::v1::builds_server::BuildsServer;
 use shoal_proto::v1::images_server::ImagesServer;
 use shoal_proto::v1::lock_server::LockServer;
 use shoal_proto::v1::volumes_server::VolumesServer;
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -32,6 +33,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::Server;
+use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tower::layer::layer_fn;
 use tower::{Service, ServiceExt};
 
@@ -48,6 +50,10 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests under way on one connection. Each may hold a message that is not whole.
 const STREAMS: u32 = 200;
+/// The same of one that has shown no certificate.
+const STRANGERS_CALLS: usize = 4;
+/// Of a request; as many as the registry's port takes, and a few of the node that passes it on.
+const HEADERS: usize = 110;
 /// The group that may use the socket when the settings name none.
 const DEFAULT_GROUP: &str = "shoal";
 /// Bytes of a message that is a part of an archive come in one piece.
@@ -164,7 +170,13 @@ pub(crate) async fn nodes(
         () = stop.cancelled() => None,
     };
     let Some(credentials) = known else { return Ok(()) };
-    let routes = axum::Router::new().fallback_service(AtNode { role, visitors, registry, giver });
+    let routes = axum::Router::new().fallback_service(AtNode {
+        role,
+        visitors,
+        registry,
+        giver,
+        strangers: Turns::default(),
+    });
     Server::builder()
         .tcp_nodelay(true)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
@@ -179,6 +191,12 @@ pub(crate) async fn nodes(
         .context("the nodes' server")
 }
 
+/// Where a request comes from whose connection has no certificate.
+fn stranger<B>(request: &Request<B>) -> Option<SocketAddr> {
+    let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
+    connection.get_ref().remote_addr().filter(|_| connection.peer_certs().is_none())
+}
+
 /// What the manager on this node serves, as long as there is one, the cluster's registry, and the node's containers and
 /// images.
 #[derive(Clone)]
@@ -187,6 +205,8 @@ struct AtNode {
     visitors: Visitors,
     registry: Registry,
     giver: Giver,
+    /// By their connections.
+    strangers: Turns<SocketAddr>,
 }
 
 impl Service<Request<axum::body::Body>> for AtNode {
@@ -199,8 +219,16 @@ impl Service<Request<axum::body::Body>> for AtNode {
     }
 
     fn call(&mut self, request: Request<axum::body::Body>) -> Self::Future {
-        let Self { role, visitors, registry, giver } = self.clone();
+        let Self { role, visitors, registry, giver, strangers } = self.clone();
         Box::pin(async move {
+            // A header of one byte takes a hundred for as long as its request is there (RFC 7541, section 6.1).
+            if request.headers().len() > HEADERS {
+                return Ok(Status::invalid_argument("too many headers").into_http());
+            }
+            let turn = stranger(&request).map(|from| strangers.of(from, STRANGERS_CALLS));
+            let Ok(_turn) = turn.map(Semaphore::try_acquire_owned).transpose() else {
+                return Ok(Status::resource_exhausted("too many calls at a time").into_http());
+            };
             if Visitors::expect(request.uri().path()) {
                 return Ok(visitors.serve(request.map(Body::new)).await);
             }

@@ -203,7 +203,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             let store = self.shared.raft.store();
             for entry in part.entries {
                 let Some(entry) = own_line(&store, node, entry) else { continue };
-                if reader.send((part.subscription_id.clone(), entry)).await.is_err() {
+                if reader.send(part.subscription_id.clone(), entry).await.is_none() {
                     return Err(Status::cancelled("the reader has gone"));
                 }
             }

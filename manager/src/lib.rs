@@ -24,6 +24,7 @@ mod read;
 mod rotation;
 mod throttle;
 mod transport;
+pub mod turns;
 
 pub use api::NodeInfo;
 pub use founding::{Founder, Founding};

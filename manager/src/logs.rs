@@ -4,18 +4,21 @@
 mod progress;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use prost::Message as _;
 use shoal_core::store::Store;
 use shoal_proto::NodeId;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{LogEntry, LogOptions, LogSubscription, ManagerMessage};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 pub(crate) use progress::{Place, Progress};
 
 /// Entries on their way to one reader; a node's stream waits when there are more.
 const BACKLOG: usize = 256;
+/// And their bytes, of each node: as many as the longest message has.
+const BACKLOG_BYTES: u32 = 4 << 20;
 
 /// A line as the cluster knows where it comes from, whatever the node says; none when it is no task of that node's. Of one
 /// that the cluster has forgotten a node may tell when it has others of that service, or had them lately.
@@ -55,8 +58,24 @@ struct State {
     number: u64,
 }
 
-/// A line, with the question that it answers.
-type Line = (String, LogEntry);
+/// A line, with the question that it answers and the room that it takes.
+type Line = (String, LogEntry, OwnedSemaphorePermit);
+
+/// Where a node's lines for a question go.
+#[derive(Clone)]
+pub(crate) struct Inlet {
+    lines: mpsc::Sender<Line>,
+    room: Arc<Semaphore>,
+}
+
+impl Inlet {
+    /// Waits for room. None when the reader has gone.
+    pub(crate) async fn send(&self, question: String, entry: LogEntry) -> Option<()> {
+        let bytes = u32::try_from(entry.encoded_len()).unwrap_or(u32::MAX).min(BACKLOG_BYTES);
+        let room = Arc::clone(&self.room).acquire_many_owned(bytes).await.ok()?;
+        self.lines.send((question, entry, room)).await.ok()
+    }
+}
 
 /// What comes to a reader.
 pub(crate) enum Answer {
@@ -73,7 +92,7 @@ struct Reader {
     session: mpsc::Sender<ManagerMessage>,
     /// There is more as long as the node is there.
     follows: bool,
-    lines: mpsc::Sender<Line>,
+    lines: Inlet,
     /// Has room for one word on each question, however many lines wait.
     lost: mpsc::UnboundedSender<(String, NodeId)>,
 }
@@ -153,7 +172,7 @@ impl LogBroker {
 
     /// Where lines of a node for a subscription go; none when its reader has gone, or waits for
     /// another node's.
-    pub(crate) fn reader(&self, id: &str, node: NodeId) -> Option<mpsc::Sender<Line>> {
+    pub(crate) fn reader(&self, id: &str, node: NodeId) -> Option<Inlet> {
         let state = self.state();
         let reader = state.readers.get(id).filter(|reader| reader.node == node)?;
         Some(reader.lines.clone())
@@ -193,6 +212,7 @@ impl Subscription<'_> {
         let session = state.sessions.get(&node)?.clone();
         let (lines, lost) = self.senders.clone()?;
         session.try_send(ManagerMessage { message: Some(message) }).ok()?;
+        let lines = Inlet { lines, room: Arc::new(Semaphore::new(BACKLOG_BYTES as usize)) };
         let reader = Reader { node, session, follows: options.follow, lines, lost };
         state.readers.insert(id.clone(), reader);
         self.open.insert(id.clone(), node);
@@ -207,7 +227,7 @@ impl Subscription<'_> {
     /// The next answer; none after the last.
     pub(crate) async fn next(&mut self) -> Option<Answer> {
         tokio::select! {
-            Some((question, entry)) = self.lines.recv() => Some(Answer::Line(question, entry)),
+            Some((question, entry, _)) = self.lines.recv() => Some(Answer::Line(question, entry)),
             Some((question, node)) = self.lost.recv() => {
                 self.open.remove(&question);
                 Some(Answer::Lost(question, node))
@@ -252,6 +272,24 @@ mod tests {
             Some(Answer::Lost(question, node)) if node == NODE => question,
             _ => panic!("nothing was lost"),
         }
+    }
+
+    #[tokio::test]
+    async fn long_lines_wait_for_a_slow_reader_at_their_node() {
+        use futures_util::FutureExt as _;
+        let broker = LogBroker::default();
+        let (session, _inbox) = mpsc::channel(8);
+        broker.add_session(NODE, session);
+        let mut subscription = broker.subscribe();
+        let question = ask(&mut subscription, true);
+        let inlet = broker.reader(&question, NODE).unwrap();
+        let long = || LogEntry { task_id: "x".repeat(3 << 20), ..LogEntry::default() };
+        let send = || inlet.send(question.clone(), long()).now_or_never();
+        assert_eq!((send(), send()), (Some(Some(())), None));
+        subscription.next().await;
+        assert_eq!(send(), Some(Some(())));
+        drop(subscription);
+        assert_eq!(send(), Some(None));
     }
 
     #[tokio::test]

@@ -24,6 +24,12 @@ impl<K> Default for Throttle<K> {
 }
 
 impl<K: Ord> Throttle<K> {
+    /// How long the asker has to wait for something that costs so much, which is never refused.
+    pub(crate) fn spend(&self, who: K, cost: Duration) -> Duration {
+        let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        limiter.admit(who, cost, Duration::MAX, self.origin.elapsed()).unwrap_or_default()
+    }
+
     /// Returns when the asker may have something that costs so much ([`shoal_core::rate`]): mostly at once.
     pub(crate) async fn admit(&self, who: K, cost: Duration) -> Result<(), Status> {
         let wait = {

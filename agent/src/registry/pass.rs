@@ -11,7 +11,9 @@ use http::{HeaderName, HeaderValue, Method, Request, Response, Version};
 use shoal_core::store::Store;
 use shoal_image::Digest;
 use shoal_manager::ca::peer_identity;
+use shoal_manager::turns::holding;
 use shoal_proto::NodeId;
+use shoal_proto::v1::NodeRole;
 use tonic::body::Body as NodeBody;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic::transport::{Channel, Endpoint};
@@ -28,6 +30,8 @@ const HERE: HeaderName = HeaderName::from_static("shoal-registry-here");
 const CONNECT: Duration = Duration::from_secs(2);
 /// A node that dies ends what goes through it.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// Requests of one worker that are answered at a time; further ones wait. Each answer holds a megabyte while it is not read.
+const WORKERS_EACH: usize = 128;
 
 /// Whether a request is for this node alone. Whoever says so without being a node gets no more by it.
 pub(super) fn is_for_here(request: &Request<Body>, caller: Caller) -> bool {
@@ -45,9 +49,15 @@ impl Registry {
         let answer = match (self.visitor(&request), self.shared.role.now().await) {
             (Some((node, caller)), Role::Manager(manager)) => {
                 // One that was taken out may have a certificate that is good still.
-                match manager.store().node(node).is_some() {
-                    true => self.answer(request.map(Body::new), caller).await,
-                    false => Refusal::NoLogin.into_response(),
+                let role = manager.store().node(node).map(|node| node.present_role());
+                match role {
+                    Some(NodeRole::Manager) => self.answer(request.map(Body::new), caller).await,
+                    Some(_) => {
+                        let turn = self.shared.turns.of(node, WORKERS_EACH).acquire_owned().await;
+                        let answer = self.answer(request.map(Body::new), caller).await;
+                        return answer.map(|body| holding(NodeBody::new(body), turn));
+                    }
+                    None => Refusal::NoLogin.into_response(),
                 }
             }
             (Some(_), _) => Refusal::NotReady.into_response(),

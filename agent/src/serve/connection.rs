@@ -19,7 +19,7 @@ use shoal_proto::v1::NodeRole;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::Timeout;
+use tokio::time::{Sleep, Timeout};
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
@@ -35,12 +35,17 @@ const STRANGERS_BYTES: usize = 256 << 10;
 
 /// Of one worker, which needs a handful: for its session, for layers, for the registry.
 const WORKERS_EACH: usize = 32;
+/// Who takes nothing for so long has gone. Pings do not find that out, as they can't be written either; and a slow reader
+/// takes all, since it says how much it wants (RFC 9113, section 5.2).
+const STALL: Duration = Duration::from_secs(30);
 
 pub(super) struct Connection {
     stream: TlsStream<TcpStream>,
     stranger: Option<Stranger>,
     /// Of a node's: ends when the root of its certificate is replaced.
     trusted: Option<BoxFuture<'static, ()>>,
+    /// While nothing can be written.
+    stalled: Option<Pin<Box<Sleep>>>,
     /// Counts for its worker as long as it is there.
     _worker: Option<Arc<NodeId>>,
 }
@@ -113,7 +118,40 @@ impl Connection {
         };
         let shown = stream.get_ref().1.peer_certificates().filter(|_| stranger.is_none());
         let trusted = shown.map(|shown| while_trusted(shown.to_vec(), own).boxed());
-        Some(Self { stream, stranger, trusted, _worker: worker })
+        Some(Self { stream, stranger, trusted, stalled: None, _worker: worker })
+    }
+
+    /// Fails when it is to end. The server waits for a read or a write, and for that alone: it hears of the end by either.
+    fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if let Some(stranger) = &mut self.stranger
+            && stranger.until.as_mut().poll(context).is_ready()
+        {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        if let Some(trusted) = &mut self.trusted
+            && trusted.poll_unpin(context).is_ready()
+        {
+            // For whoever asks again.
+            self.trusted = Some(std::future::ready(()).boxed());
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        Ok(())
+    }
+
+    /// A step of writing, which fails when none has got on for long.
+    fn write<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        step: impl FnOnce(Pin<&mut TlsStream<TcpStream>>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        self.check(context)?;
+        let written = step(Pin::new(&mut self.stream), context);
+        if written.is_ready() {
+            self.stalled = None;
+            return written;
+        }
+        let stalled = self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(STALL)));
+        stalled.poll_unpin(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -151,19 +189,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // The server always waits for the next frame, and so hears of the end here.
-        if let Some(stranger) = &mut self.stranger
-            && stranger.until.as_mut().poll(context).is_ready()
-        {
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-        }
-        if let Some(trusted) = &mut self.trusted
-            && trusted.poll_unpin(context).is_ready()
-        {
-            // For whoever reads again.
-            self.trusted = Some(std::future::ready(()).boxed());
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
+        self.check(context)?;
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if let Some(stranger) = &mut self.stranger {
@@ -182,15 +208,15 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        self.write(context, |stream, context| stream.poll_write(context, bytes))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        self.write(context, AsyncWrite::poll_flush)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        self.write(context, AsyncWrite::poll_shutdown)
     }
 }
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use http::{Request, Response};
-use http_body_util::BodyExt as _;
 use shoal_image::{Given, ImageStore, Turn};
 use shoal_manager::ca::Credentials;
+use shoal_manager::turns::holding;
 use shoal_proto::NodeId;
 use shoal_proto::v1::blobs_server::{Blobs, BlobsServer, SERVICE_NAME};
 use shoal_proto::v1::{ReadBlobRequest, ReadBlobResponse};
@@ -50,14 +50,7 @@ impl Giver {
             Err(never) => match never {},
         };
         let turn = answer.extensions_mut().remove::<Arc<Turn>>();
-        answer.map(|body| {
-            // It is over when all has been sent, or nobody wants it any more.
-            let held = body.map_frame(move |frame| {
-                let _held = &turn;
-                frame
-            });
-            Body::new(held)
-        })
+        answer.map(|body| holding(body, turn))
     }
 }
 

@@ -1,25 +1,27 @@
 //! So many calls of a kind of one node are read and answered at a time, however many connections it has. A request is in memory
 //! before anybody knows what it costs, and one that never ends stays there.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use shoal_proto::NodeId;
-use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
 
-use super::messages::{self, Parts};
+use super::messages::{self, Pace, Parts};
+use crate::throttle::Throttle;
+use crate::turns::{Turns, holding};
 
 /// Further ones wait, unread.
 const AT_ONCE: usize = 16;
 /// Of the call that is answered at its end, one for each reader of logs: as many as one connection can have.
 const LOGS: (&str, usize) = ("/PublishLogs", 200);
-/// Callers that are remembered before those are forgotten that have no call under way.
-const MANY: usize = 1024;
+/// What a kilobyte costs ([`shoal_core::rate`]), whatever is in it: 5 MB a second, and 50 MB of logs.
+const KILOBYTE: Duration = Duration::from_micros(200);
+const KILOBYTE_OF_LOGS: Duration = Duration::from_micros(20);
 
 /// A node, and the path of what it calls.
 type Caller = (Option<NodeId>, String);
@@ -38,38 +40,28 @@ fn parts_of(path: &str) -> Parts {
     Parts { most, depth }
 }
 
-/// What a caller may have under way.
-struct Permits {
-    calls: Semaphore,
-    bytes: Arc<Semaphore>,
-}
-
 /// A service whose requests have their node's id among their extensions.
 #[derive(Clone)]
 pub(crate) struct Bounded<S> {
     inner: S,
-    permits: Arc<Mutex<BTreeMap<Caller, Weak<Permits>>>>,
+    calls: Turns<Caller>,
+    bytes: Turns<Caller>,
+    /// By node, and whether they are of logs.
+    reading: Arc<Throttle<(Option<NodeId>, bool)>>,
 }
 
 impl<S> Bounded<S> {
     pub(crate) fn new(inner: S) -> Self {
-        Self { inner, permits: Arc::default() }
+        Self { inner, calls: Turns::default(), bytes: Turns::default(), reading: Arc::default() }
     }
 
-    fn permits_of(&self, caller: Caller) -> Arc<Permits> {
-        let most = if caller.1.ends_with(LOGS.0) { LOGS.1 } else { AT_ONCE };
-        let mut all = self.permits.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.len() >= MANY {
-            all.retain(|_, permits| permits.strong_count() > 0);
-        }
-        let known = all.entry(caller).or_default();
-        known.upgrade().unwrap_or_else(|| {
-            let permits = Arc::new(Permits {
-                calls: Semaphore::new(most),
-                bytes: Arc::new(Semaphore::new(messages::ROOM)),
-            });
-            *known = Arc::downgrade(&permits);
-            permits
+    fn pace(&self, node: Option<NodeId>, is_of_logs: bool) -> Pace {
+        let reading = Arc::clone(&self.reading);
+        Box::new(move |bytes| match is_of_logs {
+            true => reading.spend((node, true), KILOBYTE_OF_LOGS * (1 + bytes / 1024)),
+            // Calls and sessions have a cost of their own for the short ones.
+            false if bytes < 1024 => Duration::ZERO,
+            false => reading.spend((node, false), KILOBYTE * (bytes / 1024)),
         })
     }
 }
@@ -80,7 +72,10 @@ impl<S: NamedService> NamedService for Bounded<S> {
 
 impl<S> Service<http::Request<Body>> for Bounded<S>
 where
-    S: Service<http::Request<Body>, Future: Send> + Clone + Send + 'static,
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Future: Send>
+        + Clone
+        + Send
+        + 'static,
 {
     type Response = S::Response;
     type Error = S::Error;
@@ -93,15 +88,16 @@ where
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let caller: Caller = (request.extensions().get().copied(), request.uri().path().to_owned());
         let parts = parts_of(&caller.1);
-        let permits = self.permits_of(caller);
-        let request =
-            request.map(|body| messages::checked(body, parts, Arc::clone(&permits.bytes)));
+        let is_of_logs = caller.1.ends_with(LOGS.0);
+        let pace = self.pace(caller.0, is_of_logs);
+        let room = self.bytes.of(caller.clone(), messages::ROOM);
+        let turns = self.calls.of(caller, if is_of_logs { LOGS.1 } else { AT_ONCE });
+        let request = request.map(|body| messages::checked(body, parts, room, pace));
         let mut inner = self.inner.clone();
         Box::pin(async move {
-            // Until the answer begins: a session that goes on holds none.
-            let _permit = permits.calls.acquire().await;
+            let turn = turns.acquire_owned().await;
             std::future::poll_fn(|context| inner.poll_ready(context)).await?;
-            inner.call(request).await
+            Ok(inner.call(request).await?.map(|answer| holding(answer, turn)))
         })
     }
 }
@@ -115,12 +111,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn answers_that_are_not_read_count_too() {
+        let mut service = Bounded::new(tower::service_fn(async |_: http::Request<Body>| {
+            Ok::<_, ()>(http::Response::new(Body::new("all that a node is to know".to_owned())))
+        }));
+        let mut call = || service.call(http::Request::new(Body::empty())).now_or_never();
+        let mut unread: Vec<_> = (0..2 * AT_ONCE).filter_map(|_| call()).collect();
+        assert_eq!(unread.len(), AT_ONCE);
+        unread.pop();
+        assert!(call().is_some());
+    }
+
+    #[test]
+    fn bytes_cost_whatever_they_say() {
+        let service = Bounded::new(());
+        let [greedy, honest] =
+            [1, 2].map(|node| service.pace(Some(NodeId::from_bits(node)), false));
+        let last = (0..20).map(|_| greedy(4 << 20)).max().unwrap();
+        assert!(last > Duration::from_secs(10) && honest(4 << 20).is_zero());
+    }
+
+    #[test]
     fn calls_that_never_end_hold_up_their_like_alone() {
         let begun = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&begun);
         let mut service = Bounded::new(tower::service_fn(move |_: http::Request<Body>| {
             count.fetch_add(1, Ordering::Relaxed);
-            std::future::pending::<Result<(), ()>>()
+            std::future::pending::<Result<http::Response<Body>, ()>>()
         }));
         let mut call = |node, path| {
             let request = http::Request::builder()

@@ -2,6 +2,7 @@
 //! parts of each are counted first. And all of a node's calls of a kind have so many bytes together that are not dealt with yet.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -25,8 +26,11 @@ pub(super) struct Parts {
     pub(super) depth: usize,
 }
 
+/// How long a message of so many bytes has to wait.
+pub(super) type Pace = Box<dyn Fn(u32) -> Duration + Send>;
+
 /// The same body, a message at a time. Each takes of `room` until the next is asked for.
-pub(super) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>) -> Body {
+pub(super) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Body {
     let messages = async_stream::try_stream! {
         let (mut pieces, mut buffer) = (body.into_data_stream(), BytesMut::new());
         let mut taken = None;
@@ -37,6 +41,10 @@ pub(super) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>) -> Body {
                     Err(Status::out_of_range(format!("a message has {LONGEST} bytes at the most")))?;
                 }
                 if taken.is_none() {
+                    let wait = pace(length);
+                    if !wait.is_zero() {
+                        tokio::time::sleep(wait).await;
+                    }
                     taken = room.acquire_many(length).await.ok();
                 }
                 let whole = PREFIX + length as usize;
@@ -104,7 +112,7 @@ mod tests {
 
     fn body(bytes: Vec<u8>, room: &Arc<Semaphore>) -> Body {
         let whole = Body::new(Full::new(Bytes::from(bytes)));
-        checked(whole, Parts { most: 10, depth: 2 }, Arc::clone(room))
+        checked(whole, Parts { most: 10, depth: 2 }, Arc::clone(room), Box::new(|_| Duration::ZERO))
     }
 
     #[tokio::test]

@@ -4,7 +4,6 @@
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
-use prost::Message as _;
 use shoal_core::holders::Told;
 use shoal_core::liveness::Turn;
 use shoal_core::rate::Allowance;
@@ -29,9 +28,8 @@ type Outbound = Result<ManagerMessage, Status>;
 const BACKLOG: usize = 1;
 /// Questions for logs that wait for a node that does not read.
 const QUESTIONS: usize = 256;
-/// What it costs to read a message, whatever it says, and each kilobyte of it: 5,000 messages a second, or 5 MB.
+/// What it costs to read a message, whatever it says: 5,000 a second.
 const MESSAGE: Duration = Duration::from_micros(200);
-const KILOBYTE: Duration = Duration::from_micros(200);
 
 pub(super) fn serve(
     dispatcher: Dispatcher,
@@ -85,7 +83,7 @@ async fn receive(
             }
         };
         let Some(Ok(message)) = message else { return };
-        reading.spend(cost_of(&message), dispatcher.now());
+        reading.spend(MESSAGE, dispatcher.now());
         if !dispatcher.shared.raft.is_awake() || !dispatcher.heard(node, turn) {
             return;
         }
@@ -111,12 +109,6 @@ async fn receive(
             Some(agent_message::Message::Hello(_)) | None => {}
         }
     }
-}
-
-/// What it costs to read it.
-fn cost_of(message: &AgentMessage) -> Duration {
-    let kilobytes = u32::try_from(message.encoded_len() / 1024).unwrap_or(u32::MAX);
-    MESSAGE + KILOBYTE * kilobytes
 }
 
 async fn send(
