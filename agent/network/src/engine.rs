@@ -23,7 +23,7 @@ use crate::antispoof::{Antispoof, LoadClassifier};
 use crate::coexist::Coexist;
 use crate::desired::{Desired, Network, Peer, PublishedPort};
 use crate::error::NetworkError;
-use crate::firewall::{Firewall, FirewallKind};
+use crate::firewall::{Firewall, FirewallKind, Former};
 use crate::flows::{Flows, Places};
 use crate::link;
 use crate::name::Names;
@@ -97,6 +97,7 @@ struct Shared {
 
 struct Applied {
     firewall: Firewall,
+    former: Option<Former>,
     overlay: Overlay,
     host: Host,
     led: Led,
@@ -125,7 +126,7 @@ impl Engine {
         let names = Names::new(&config.instance);
         let dir = config.state_dir.join("containers");
         fs::create_dir_all(&dir).map_err(NetworkError::io(&dir))?;
-        let firewall = Firewall::find(&names, config.firewall, &config.state_dir).await?;
+        let (firewall, former) = Firewall::find(&names, config.firewall, &config.state_dir).await?;
         let netlink = link::connect()?;
         if let Err(error) = sysctl::make_room_for_neighbours() {
             tracing::warn!(%error, "the host's table of neighbours may be too small for many containers");
@@ -148,6 +149,7 @@ impl Engine {
             antispoof: Antispoof::new(config.load_classifier),
             applied: Mutex::new(Applied {
                 firewall,
+                former,
                 overlay: Overlay::new(&config.state_dir),
                 host: Host::default(),
                 led: Led::open(config.state_dir.join("ports")),
@@ -294,6 +296,9 @@ impl Engine {
         applied.has_rules = true;
         applied.firewall.apply(views).await?;
         applied.families = families;
+        if let Some(former) = applied.former.take() {
+            former.clear().await;
+        }
         Ok(())
     }
 
@@ -301,6 +306,9 @@ impl Engine {
         applied.families.clear();
         if let Some(coexist) = &self.shared.coexist {
             coexist.lock().await.clear().await;
+        }
+        if let Some(former) = applied.former.take() {
+            former.clear().await;
         }
         applied.firewall.clear().await?;
         applied.has_rules = false;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use crate::error::NetworkError;
@@ -47,9 +47,29 @@ pub(crate) enum Firewall {
     Iptables(Iptables),
 }
 
+/// The other kind of firewall, where an engine before this one has used that. Its rules hold the containers that run
+/// until this one's do.
+pub(crate) struct Former {
+    firewall: Firewall,
+    /// Names the kinds that there may be rules of.
+    file: PathBuf,
+    now: FirewallKind,
+}
+
+impl Former {
+    /// Takes its rules away.
+    pub(crate) async fn clear(mut self) {
+        let cleared = self.firewall.clear().await.and_then(|()| {
+            fs::write(&self.file, self.now.to_string()).map_err(NetworkError::io(&self.file))
+        });
+        if let Err(error) = cleared {
+            tracing::warn!(%error, "rules of {} may be left", self.firewall.kind());
+        }
+    }
+}
+
 impl Firewall {
-    /// The one asked for, or the first that there is. Rules of an engine before this one stay as
-    /// they are until [`Self::apply`], but for those of the other kind.
+    /// The one asked for, or the first that there is. Rules of an engine before this one stay as they are.
     ///
     /// # Errors
     /// It is not there, or none is.
@@ -57,25 +77,22 @@ impl Firewall {
         names: &Names,
         wanted: Option<FirewallKind>,
         state_dir: &Path,
-    ) -> Result<Self, NetworkError> {
+    ) -> Result<(Self, Option<Former>), NetworkError> {
         let found = Self::open(names, wanted).await?;
-        let file = state_dir.join("firewall");
-        let known = fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok());
-        // An agent from before there was a choice has left no such file, and rules of nftables.
-        let before: FirewallKind = known.unwrap_or_default();
-        if before != found.kind() {
-            let cleared = match Self::open(names, Some(before)).await {
-                Ok(mut other) => other.clear().await,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = cleared
-                && known.is_some()
-            {
-                tracing::warn!(%error, "rules of {before} may be left");
+        let (file, now) = (state_dir.join("firewall"), found.kind());
+        let known = fs::read_to_string(&file).unwrap_or_default();
+        let mut kinds = known.split_whitespace().filter_map(|kind| kind.parse().ok());
+        let mut former = None;
+        if let Some(before) = kinds.find(|kind: &FirewallKind| *kind != now) {
+            match Self::open(names, Some(before)).await {
+                Ok(firewall) => former = Some(Former { firewall, file: file.clone(), now }),
+                Err(error) => tracing::warn!(%error, "rules of {before} may be left"),
             }
         }
-        fs::write(&file, found.kind().to_string()).map_err(NetworkError::io(&file))?;
-        Ok(found)
+        let other = former.as_ref().map(|former| format!(" {}", former.firewall.kind()));
+        let kinds = format!("{now}{}", other.unwrap_or_default());
+        fs::write(&file, kinds).map_err(NetworkError::io(&file))?;
+        Ok((found, former))
     }
 
     async fn open(names: &Names, wanted: Option<FirewallKind>) -> Result<Self, NetworkError> {

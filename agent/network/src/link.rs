@@ -14,14 +14,17 @@ use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
 };
+use rtnetlink::sys::{AsyncSocket as _, SocketAddr};
 use rtnetlink::{Handle, LinkBridge, LinkUnspec, RouteMessageBuilder};
 
 use crate::error::NetworkError;
 
 /// Netlink to this process's own network namespace.
 pub(crate) fn connect() -> Result<Handle, NetworkError> {
-    let (connection, handle, _) =
-        rtnetlink::new_connection().map_err(NetworkError::io(Path::new("netlink")))?;
+    let failed = || NetworkError::io(Path::new("netlink"));
+    let (mut connection, handle, _) = rtnetlink::new_connection().map_err(failed())?;
+    // To the kernel alone: who has `NET_ADMIN` in the namespace could send to it too.
+    connection.socket_mut().socket_mut().connect(&SocketAddr::new(0, 0)).map_err(failed())?;
     tokio::spawn(connection);
     Ok(handle)
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::desired::{Desired, Network, NetworkId, Service};
@@ -23,6 +24,8 @@ pub(super) struct Zones {
     clients: BTreeMap<IpAddr, Client>,
     /// Those that have IPv6 addresses.
     dual: BTreeMap<NetworkId, Network>,
+    /// The subnets of those without a way out.
+    internal: Vec<IpNet>,
 }
 
 /// A container that asks.
@@ -51,6 +54,8 @@ impl Zones {
         let mut zones = Self::default();
         let dual = desired.networks.iter().filter(|network| network.subnet6.is_some());
         zones.dual = dual.map(|network| (network.id.clone(), network.clone())).collect();
+        let internal = desired.networks.iter().filter(|network| network.internal);
+        zones.internal = internal.flat_map(Network::gateways).map(|one| one.trunc()).collect();
         for service in &desired.services {
             for (network, addresses) in endpoints_by_network(service) {
                 let names = zones.by_network.entry(network.clone()).or_default();
@@ -142,7 +147,11 @@ impl Zones {
 
     /// Whether the client may ask for names of the rest of the world.
     pub(super) fn has_way_out(&self, client: IpAddr) -> bool {
-        self.client(client).is_none_or(|client| client.has_way_out)
+        match self.client(client) {
+            Some(client) => client.has_way_out,
+            // It comes or goes.
+            None => !self.internal.iter().any(|subnet| subnet.contains(&client.to_canonical())),
+        }
     }
 
     /// Whom the client wants to be asked for the rest of the world; none: the host's resolvers.

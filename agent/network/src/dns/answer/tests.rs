@@ -429,6 +429,15 @@ fn other_operations_are_refused_by_name() {
 }
 
 #[test]
+fn who_is_not_known_on_an_internal_network_has_no_way_out() {
+    let mut desired = desired();
+    desired.networks[0].internal = true;
+    let zones = Zones::of(&desired);
+    let last = |number: usize| desired.networks[number].subnet.hosts().next_back().unwrap().into();
+    assert!(!zones.has_way_out(last(0)) && zones.has_way_out(last(1)));
+}
+
+#[test]
 fn no_zone_is_asked_for_in_the_hosts_name() {
     for kind in [RecordType::AXFR, RecordType::IXFR] {
         let response = read(send(EDGE, &query("example.org", kind)));
