@@ -66,13 +66,16 @@ pub(crate) fn unpack(
     let (full, blocks) = sync_channel(BLOCKS);
     let (used, free) = channel();
     let diff_id = expected.diff_id;
-    // The errors of the disk end the transfer at once; those of the data may be the digest's.
+    // The errors of the disk end the transfer at once, unless there is a digest to ask: wrong bytes can make a disk refuse
+    // them, and who has sent them is to be found out.
     let disk_failed = AtomicBool::new(false);
+    let has_digest = expected.blob.is_some();
+    let is_given_up = || !has_digest && disk_failed.load(Ordering::Acquire);
     let (decoded, extracted) = std::thread::scope(|scope| {
         let reader = FeedReader::new(scope, feed, blob, expected.blob);
         let decoder = scope.spawn(|| {
             let (full, free) = (full, free);
-            decode(reader, &full, &free, &disk_failed)
+            decode(reader, &full, &free, is_given_up)
         });
         let blocks = BlockReader::new(blocks, used, diff_id.as_ref());
         let extracted = untar(blocks, root, &disk_failed);
@@ -123,14 +126,14 @@ fn decode(
     mut feed: FeedReader<'_>,
     full: &SyncSender<Block>,
     free: &Receiver<Vec<u8>>,
-    disk_failed: &AtomicBool,
+    is_given_up: impl Fn() -> bool,
 ) -> Result<Decoded, LayerError> {
     let pumped = feed
         .peek(PEEK)
         .map_err(|_| LayerError::Stopped)
         .and_then(Compression::detect)
         .and_then(|compression| Ok((compression, pump(&mut feed, compression, full, free)?)));
-    if disk_failed.load(Ordering::Acquire) {
+    if is_given_up() {
         return Err(LayerError::Stopped);
     }
     // What the stream itself has to say explains more than what decoding it met.

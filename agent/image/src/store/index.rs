@@ -278,12 +278,15 @@ impl Index {
                 false => by_manifest().map(|(id, _)| id.clone()),
             });
         }
+        let prefix = name.strip_prefix("sha256:").unwrap_or(name);
+        // An id as people are shown it means that image, whatever tags an archive has brought.
+        let is_shown = |id: &Digest| prefix.starts_with(id.short()) && id.hex().starts_with(prefix);
         let reference = name.parse::<Reference>();
         if let Some(id) = reference.as_ref().ok().and_then(|reference| self.by_reference(reference))
+            && !self.images.keys().any(is_shown)
         {
             return Ok(Some(id));
         }
-        let prefix = name.strip_prefix("sha256:").unwrap_or(name);
         if !prefix.is_empty() && prefix.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
             let found: Vec<&Digest> =
                 self.images.keys().filter(|id| id.hex().starts_with(prefix)).collect();

@@ -58,6 +58,16 @@ fn an_image_is_found_by_every_name_that_it_has() {
 }
 
 #[test]
+fn no_tag_passes_for_the_short_id_of_another_image() {
+    let short = digest("a").short().to_owned();
+    let prefixed = format!("sha256:{short}");
+    let index = index(&[("a", &[]), ("b", &[&short, &prefixed])]);
+    for text in [&short, &prefixed] {
+        assert_eq!(index.find(text).unwrap(), Some(digest("a")), "{text}");
+    }
+}
+
+#[test]
 fn the_start_of_two_ids_is_ambiguous() {
     let names: Vec<String> = (0..40).map(|n| n.to_string()).collect();
     let images: Vec<(&str, &[&str])> = names.iter().map(|n| (n.as_str(), &[][..])).collect();
