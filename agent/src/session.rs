@@ -240,7 +240,10 @@ async fn hold(
                     }
                     Some(Message::Assignments(assignments)) => {
                         let sequence = assignments.sequence;
+                        let begin = Instant::now();
                         tasks.apply(assignments.unpacked()?).await;
+                        // Nobody has listened meanwhile.
+                        heard += begin.elapsed();
                         let ack = AssignmentsAck { sequence };
                         outbound.send(wrap(agent_message::Message::Ack(ack))).await?;
                     }

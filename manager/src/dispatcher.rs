@@ -3,7 +3,6 @@
 mod calls;
 mod feed;
 mod images;
-mod messages;
 mod reports;
 mod session;
 mod standing;
@@ -275,10 +274,10 @@ impl dispatcher_server::Dispatcher for Dispatcher {
     }
 }
 
-/// What it costs a node to begin a session: more when it says something new of its host, which the log keeps.
+/// What it costs a node to begin a session: more when it says something new of its host, or has another name: the log keeps all of it then.
 fn cost_of(hello: &Hello, store: &Store, node: NodeId) -> Duration {
-    let known = store.node(node).map(|node| &node.description);
-    match known == hello.description.as_ref() {
+    let named = store.node(node).filter(|node| node.spec.name == hello.node_name);
+    match named.map(|node| &node.description) == hello.description.as_ref() {
         true => SESSION,
         false => SESSION + of_log(hello.encoded_len()).min(LARGEST_HELLO),
     }

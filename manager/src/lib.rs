@@ -17,6 +17,7 @@ mod leader;
 mod logs;
 mod manager;
 mod membership;
+pub mod messages;
 mod peers;
 pub mod raft;
 mod random;

@@ -17,6 +17,7 @@ use prost::Message;
 use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::{Store, Task};
 use shoal_manager::ca::{Credentials, node_name};
+use shoal_manager::messages::checked_answer;
 use shoal_proto::v1::containers_server::{ContainersServer, SERVICE_NAME};
 use shoal_proto::v1::{ContainerStatsRequest, TaskState};
 use shoal_proto::{MAX_HEADERS, NodeId};
@@ -309,11 +310,11 @@ impl Reach {
         let mut channel = self.connect(address, node).await.map_err(&unreachable)?;
         let (mut head, body) = request.into_parts();
         // The path alone: the connection knows where to.
-        let path = head.uri.path().parse();
-        head.uri = path.map_err(|_| Status::invalid_argument("the request has no path"))?;
+        let path = head.uri.path().to_owned();
+        head.uri = path.parse().map_err(|_| Status::invalid_argument("the request has no path"))?;
         let channel = ServiceExt::<Request<Body>>::ready(&mut channel).await;
         let answer = channel.map_err(&unreachable)?.call(Request::from_parts(head, body)).await;
-        Ok(answer.map_err(&unreachable)?.map(Body::new))
+        Ok(answer.map_err(&unreachable)?.map(|body| checked_answer(&path, Body::new(body))))
     }
 
     async fn connect(

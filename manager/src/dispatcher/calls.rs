@@ -11,7 +11,7 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
 
-use super::messages::{self, Pace, Parts};
+use crate::messages::{self, Pace, Parts};
 use crate::throttle::Throttle;
 use crate::turns::{Turns, holding};
 
@@ -37,7 +37,7 @@ fn parts_of(path: &str) -> Parts {
         Some("PublishLogs") => (1000, 1),
         _ => (2000, 6),
     };
-    Parts { most, depth }
+    Parts { longest: messages::LONGEST, most, depth }
 }
 
 /// A service whose requests have their node's id among their extensions.

@@ -58,7 +58,7 @@ pub(super) fn serve(
     Box::pin(ReceiverStream::new(stream))
 }
 
-/// Ends when the agent is silent for too long, has gone, or has begun another session. Each
+/// Ends when the agent is silent for too long, has gone, is removed, or has begun another session. Each
 /// heartbeat that counts is acknowledged. Whoever says more than can be read in its share of the time is read later: its
 /// connection fills, and it waits.
 async fn receive(
@@ -77,6 +77,10 @@ async fn receive(
             _ = check.tick() => {
                 // Whoever leads meanwhile is to hear of the node, and not this manager.
                 if !dispatcher.is_current(node, turn) || !dispatcher.shared.raft.is_awake() {
+                    return;
+                }
+                // One that does not read is never told so.
+                if dispatcher.shared.raft.store().node(node).is_none() {
                     return;
                 }
                 continue;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
+use shoal_proto::v1::NodeRole;
 
-use crate::store::Node;
+use crate::store::{Node, Store};
 
 /// Wider routes lead everywhere, as a VPN's `0.0.0.0/1` and `128.0.0.0/1` do in place of a default route: whoever has one
 /// has no network there, and no range would be free.
@@ -16,21 +17,21 @@ pub(super) fn routes(node: &Node) -> impl Iterator<Item = IpNet> {
     routes.filter(|route: &IpNet| route.prefix_len() >= WIDEST)
 }
 
-/// Ranges of IPv4 in order, none of which overlaps another.
-pub(super) struct Routed(Vec<Ipv4Net>);
+/// Ranges in order, none of which overlaps another.
+pub(super) struct Routed(Vec<IpNet>);
 
 impl Routed {
     pub(super) fn by<'a>(nodes: impl IntoIterator<Item = &'a Arc<Node>>) -> Self {
-        let four = |route| match route {
-            IpNet::V4(route) => Some(route),
-            IpNet::V6(_) => None,
-        };
-        let all = nodes.into_iter().flat_map(|node| routes(node)).filter_map(four);
-        Self(Ipv4Net::aggregate(&all.collect()))
+        Self(IpNet::aggregate(&nodes.into_iter().flat_map(|node| routes(node)).collect()))
+    }
+
+    pub(super) fn by_managers(store: &Store) -> Self {
+        Self::by(store.nodes().filter(|node| node.present_role() == NodeRole::Manager))
     }
 
     /// Whether a route leads into the range.
-    pub(super) fn overlaps(&self, range: &Ipv4Net) -> bool {
+    pub(super) fn overlaps(&self, range: impl Into<IpNet>) -> bool {
+        let range = range.into();
         let first = self.0.partition_point(|route| route.broadcast() < range.network());
         self.0.get(first).is_some_and(|route| route.network() <= range.broadcast())
     }
@@ -53,8 +54,10 @@ mod tests {
             ("10.1.4.0/22", false),
             ("10.2.252.0/22", true),
             ("10.3.0.0/22", false),
+            ("fd00::/48", true),
+            ("fd00:1::/64", false),
         ] {
-            assert_eq!(routed.overlaps(&range.parse().unwrap()), is_routed, "{range}");
+            assert_eq!(routed.overlaps(range.parse::<IpNet>().unwrap()), is_routed, "{range}");
         }
     }
 }

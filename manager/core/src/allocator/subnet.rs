@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use shoal_proto::v1::{NetworkSpec, NodeRole};
+use shoal_proto::v1::NetworkSpec;
 
 use super::routed::{self, Routed};
 use super::{SHARED, subnet6};
@@ -97,8 +97,7 @@ struct Ranges<'a> {
 
 impl<'a> Ranges<'a> {
     fn of(store: &'a Store, spec: &'a NetworkSpec) -> Self {
-        let managers = store.nodes().filter(|node| node.present_role() == NodeRole::Manager);
-        Self { store, spec, by_managers: Routed::by(managers) }
+        Self { store, spec, by_managers: Routed::by_managers(store) }
     }
 
     /// Those of a pool that no other network has a part of.
@@ -109,7 +108,7 @@ impl<'a> Ranges<'a> {
 
     /// Of those, what no manager has a route to.
     fn open(&self, pool: Ipv4Net, length: u8) -> impl Iterator<Item = Ipv4Net> {
-        self.unused(pool, length).filter(|range| !self.by_managers.overlaps(range))
+        self.unused(pool, length).filter(|range| !self.by_managers.overlaps(*range))
     }
 
     /// One that no node has a route to. Where workers have to a whole pool, it can be the first of the next.
@@ -117,7 +116,7 @@ impl<'a> Ranges<'a> {
         let pools = POOLS.into_iter().map(|pool| self.open(pool, length).peekable());
         let mut pools = pools.filter_map(|mut ranges| ranges.peek().is_some().then_some(ranges));
         let routed = Routed::by(self.store.nodes());
-        pools.next()?.chain(pools.flatten().take(1)).find(|range| !routed.overlaps(range))
+        pools.next()?.chain(pools.flatten().take(1)).find(|range| !routed.overlaps(*range))
     }
 
     /// Where routes of some hosts cover those, as one to a VPN can, the others still have networks: the range that the
@@ -130,7 +129,7 @@ impl<'a> Ranges<'a> {
         let hosts: Vec<Routed> = self.store.nodes().map(|node| Routed::by([node])).collect();
         ranges
             .into_iter()
-            .min_by_key(|range| hosts.iter().filter(|host| host.overlaps(range)).count())
+            .min_by_key(|range| hosts.iter().filter(|host| host.overlaps(*range)).count())
     }
 }
 
@@ -160,7 +159,7 @@ fn overlaps(one: &IpNet, other: &IpNet) -> bool {
 }
 
 /// The network that has some of the range.
-fn network_at(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Option<String> {
+pub(super) fn network_at(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Option<String> {
     let others = store.networks().filter(|network| network.spec.name != spec.name);
     for other in others {
         let mut ranges = other.subnet.into_iter().chain(other.subnet6.map(IpNet::V6));

@@ -7,7 +7,8 @@ use ipnet::Ipv6Net;
 use shoal_proto::dual_stack;
 use shoal_proto::v1::NetworkSpec;
 
-use super::subnet::overlap;
+use super::routed::Routed;
+use super::subnet::{network_at, overlap};
 use crate::store::Store;
 
 /// Of the cluster's range; the length that everybody gives a network (RFC 4291, section 2.5.4).
@@ -26,8 +27,13 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
         return Ok(None);
     }
     let pool = pool(store);
-    let free = |candidate: &Ipv6Net| overlap(store, spec, (*candidate).into()).is_none();
-    match pool.subnets(PREFIX_LENGTH).into_iter().flatten().find(free) {
+    let free = |routed: Routed| {
+        let mut ranges = pool.subnets(PREFIX_LENGTH).into_iter().flatten();
+        ranges
+            .find(|one| !routed.overlaps(*one) && network_at(store, spec, (*one).into()).is_none())
+    };
+    // A worker's route to all of it takes no network from the others.
+    match free(Routed::by(store.nodes())).or_else(|| free(Routed::by_managers(store))) {
         Some(free) => Ok(Some(free)),
         None => Err(format!("subnet6: every range of the cluster's {pool} is taken")),
     }
@@ -85,6 +91,16 @@ mod tests {
             first.insert(subnet);
         }
         assert_eq!(first.len(), 4, "{first:?}");
+    }
+
+    #[test]
+    fn a_worker_with_routes_to_everything_takes_no_network_from_the_others() {
+        let mut cluster = cluster("a");
+        let mut host = node(1);
+        let many = (0..50_000).map(|number| format!("2001:db8:{number:x}::/64"));
+        host.description.host_routes = many.chain(["fd00::/8".to_owned()]).collect();
+        cluster.put(host);
+        assert_eq!(given(&mut cluster, 1, ""), pool(&cluster.store).subnets(64).unwrap().next());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use http_body_util::{BodyExt as _, StreamBody};
+use http_body_util::{BodyStream, StreamBody};
 use prost::bytes::BytesMut;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tokio::sync::Semaphore;
@@ -15,30 +15,32 @@ use tonic::body::Body;
 /// Whether it is compressed, and its length (gRPC over HTTP2, "Length-Prefixed-Message").
 const PREFIX: usize = 5;
 /// Bytes of one message, as tonic has it.
-const LONGEST: u32 = 4 << 20;
+pub(crate) const LONGEST: u32 = 4 << 20;
 /// Bytes of all.
-pub(super) const ROOM: usize = 16 * LONGEST as usize;
+pub(crate) const ROOM: usize = 16 * LONGEST as usize;
 
 /// How many parts a message may have: texts, bytes and messages, down to a depth.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Parts {
-    pub(super) most: usize,
-    pub(super) depth: usize,
+pub(crate) struct Parts {
+    /// Bytes of all of them, [`ROOM`] at the most.
+    pub(crate) longest: u32,
+    pub(crate) most: usize,
+    pub(crate) depth: usize,
 }
 
 /// How long a message of so many bytes has to wait.
-pub(super) type Pace = Box<dyn Fn(u32) -> Duration + Send>;
+pub(crate) type Pace = Box<dyn Fn(u32) -> Duration + Send>;
 
 /// The same body, a message at a time. Each takes of `room` until the next is asked for.
-pub(super) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Body {
+pub(crate) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Body {
     let messages = async_stream::try_stream! {
-        let (mut pieces, mut buffer) = (body.into_data_stream(), BytesMut::new());
+        let (mut pieces, mut buffer) = (BodyStream::new(body), BytesMut::new());
         let mut taken = None;
         loop {
             if let Some([_, length @ ..]) = buffer.first_chunk::<PREFIX>() {
                 let length = u32::from_be_bytes(*length);
-                if length > LONGEST {
-                    Err(Status::out_of_range(format!("a message has {LONGEST} bytes at the most")))?;
+                if length > parts.longest {
+                    Err(Status::out_of_range(format!("a message has {} bytes at the most", parts.longest)))?;
                 }
                 if taken.is_none() {
                     let wait = pace(length);
@@ -63,7 +65,10 @@ pub(super) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace
                 }
             }
             match pieces.next().await {
-                Some(piece) => buffer.extend_from_slice(&piece?),
+                Some(piece) => match piece?.into_data() {
+                    Ok(data) => buffer.extend_from_slice(&data),
+                    Err(trailers) => yield trailers,
+                },
                 None if buffer.is_empty() => break,
                 None => Err(Status::internal("the last message is not whole"))?,
             }
@@ -72,8 +77,26 @@ pub(super) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace
     Body::new(StreamBody::new(messages.map(|frame: Result<_, Status>| frame)))
 }
 
+/// What a node answers to a call at `path` that is passed on to it: whoever has asked decodes it, and trusts this node.
+#[must_use]
+pub fn checked_answer(path: &str, answer: Body) -> Body {
+    /// Their messages have no lists, and bytes that may look like anything.
+    const OF_BYTES: [&str; 6] = [
+        "ContainerLogs",
+        "AttachContainer",
+        "ExecContainer",
+        "ExportContainer",
+        "CopyFromContainer",
+        "Build",
+    ];
+    let is_of_bytes = path.rsplit('/').next().is_some_and(|call| OF_BYTES.contains(&call));
+    let parts =
+        Parts { longest: ROOM as u32, most: 300_000, depth: if is_of_bytes { 1 } else { 8 } };
+    checked(answer, parts, Arc::new(Semaphore::new(ROOM)), Box::new(|_| Duration::ZERO))
+}
+
 /// Until there are too many. A text counts as far as it can be read as a message, which is hardly ever far.
-fn count(mut message: &[u8], Parts { most, depth }: Parts) -> usize {
+fn count(mut message: &[u8], Parts { longest, most, depth }: Parts) -> usize {
     let mut parts = 0;
     while depth > 0
         && parts <= most
@@ -90,7 +113,7 @@ fn count(mut message: &[u8], Parts { most, depth }: Parts) -> usize {
         let Some((inner, rest)) = length.and_then(|length| message.split_at_checked(length)) else {
             break;
         };
-        parts += 1 + count(inner, Parts { most: most - parts, depth: depth - 1 });
+        parts += 1 + count(inner, Parts { longest, most: most - parts, depth: depth - 1 });
         message = rest;
     }
     parts
@@ -99,7 +122,7 @@ fn count(mut message: &[u8], Parts { most, depth }: Parts) -> usize {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use http_body_util::Full;
+    use http_body_util::{BodyExt as _, Full};
     use prost::bytes::Bytes;
 
     use super::*;
@@ -112,7 +135,12 @@ mod tests {
 
     fn body(bytes: Vec<u8>, room: &Arc<Semaphore>) -> Body {
         let whole = Body::new(Full::new(Bytes::from(bytes)));
-        checked(whole, Parts { most: 10, depth: 2 }, Arc::clone(room), Box::new(|_| Duration::ZERO))
+        checked(
+            whole,
+            Parts { longest: LONGEST, most: 10, depth: 2 },
+            Arc::clone(room),
+            Box::new(|_| Duration::ZERO),
+        )
     }
 
     #[tokio::test]
@@ -123,6 +151,18 @@ mod tests {
             assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), message(parts));
         }
         assert!(body.frame().await.unwrap().is_err());
+    }
+
+    #[tokio::test]
+    async fn an_answer_of_too_many_parts_is_not_passed_on() {
+        let answer = |path, parts: u32| {
+            let message = [&[0][..], &(2 * parts).to_be_bytes(), &[0x0a, 0].repeat(parts as usize)];
+            let status = async { Some(Ok(http::HeaderMap::new())) };
+            let body = Full::new(Bytes::from(message.concat())).with_trailers(status);
+            checked_answer(path, Body::new(body)).collect()
+        };
+        assert!(answer("/Containers/Top", 1000).await.unwrap().trailers().is_some());
+        assert!(answer("/Containers/Top", 500_000).await.is_err());
     }
 
     #[tokio::test]
