@@ -215,6 +215,27 @@ fn rules_that_somebody_takes_away_are_back_within_two_seconds() {
     agent.must(&["stack", "rm", "hello"]);
 }
 
+#[test]
+fn the_rules_of_one_firewall_stay_until_those_of_the_other_hold() {
+    let _turn = turn();
+    if skip() || shoal_tests::firewall().is_some() {
+        return;
+    }
+    let mut agent = Agent::start();
+    agent.import_busybox();
+    agent.must(&["run", "-d", "--name", "old", "busybox", "sleep", "1000"]);
+    let tables = |agent: &Agent| agent.host.run("nft", &["list", "tables"]);
+    let own = tables(&agent).lines().next().unwrap().to_owned();
+    agent.end("-9");
+    agent.set_flags(&["--firewall", "iptables", "--group", "no-such-group"]);
+    assert!(!agent.command().output().unwrap().status.success());
+    assert!(tables(&agent).contains(&own));
+    agent.set_flags(&["--firewall", "iptables"]);
+    agent.restart();
+    until("they have gone", || tables(&agent), |tables| !tables.contains(&own));
+    assert!(agent.host.run("iptables-save", &[]).contains("-j DROP"));
+}
+
 /// Without its rules a container would reach all networks.
 #[test]
 fn nothing_starts_on_a_network_while_the_firewall_refuses_the_rules() {

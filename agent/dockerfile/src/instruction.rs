@@ -15,6 +15,9 @@ use crate::mount::MountOptions;
 use crate::text::Text;
 use crate::{Add, Argument, Command, Copy, Files, HealthCheck, Kind, Network, Pair, Run, words};
 
+/// Of one command. Each is held against all others when its container is made.
+const MOST_MOUNTS: usize = 256;
+
 /// All that there are.
 pub(crate) const NAMES: [&str; 18] = [
     "ADD",
@@ -290,8 +293,11 @@ fn add(statement: &mut Statement<'_>) -> Result<Add, Diagnostic> {
 
 fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
     let escape = statement.escape;
-    let mounts = statement.flags.all("mount")?.into_iter();
-    let mounts = mounts.map(|(place, text)| MountOptions::read(&text, place, escape));
+    let mounts = statement.flags.all("mount")?;
+    if let Some((place, _)) = mounts.get(MOST_MOUNTS) {
+        return Err(place.error(format!("a command has {MOST_MOUNTS} mounts at the most")));
+    }
+    let mounts = mounts.into_iter().map(|(place, text)| MountOptions::read(&text, place, escape));
     let mounts = mounts.collect::<Result<_, _>>()?;
     let network = match statement.flags.one("network")? {
         None => Network::Default,

@@ -37,6 +37,8 @@ const MAX_FILES: usize = 200_000;
 const MAX_NAMES: usize = 16 << 20;
 /// Bytes of their manifests and configurations, as often as they are named: all are read before the first image is kept.
 const MAX_DOCUMENTS: usize = 64 << 20;
+/// Its images: keeping one takes the longer the more there are, and goes on when the client has gone.
+const MAX_IMAGES: usize = 2000;
 /// Links from one file to another that are followed.
 const MAX_LINKS: usize = 8;
 
@@ -60,6 +62,8 @@ pub enum LoadError {
     Platform { wanted: Platform },
     #[error("it has more than {MAX_FILES} files, or very long names")]
     TooMany,
+    #[error("it has more than {MAX_IMAGES} images")]
+    TooManyImages,
     #[error("the manifests and configurations of its images have more than {} MiB together", MAX_DOCUMENTS >> 20)]
     Documents,
     #[error(transparent)]
@@ -108,6 +112,9 @@ impl ImageStore {
 fn load(store: &Arc<Inner>, source: mpsc::Receiver<Feed>) -> Result<Vec<Loaded>, ImageError> {
     let files = Files::take(store, Incoming::new(source))?;
     let images = files.images()?;
+    if images.len() > MAX_IMAGES {
+        return Err(LoadError::TooManyImages.into());
+    }
     let keep = |image: Packed| image.keep(store, &files);
     images.into_iter().map(keep).collect()
 }

@@ -57,7 +57,9 @@ pub(crate) async fn start<T>(
     let provided = provide_volumes(node, (id, id), spec, image, rootfs.clone(), false).await;
     provided.map_err(StartError::Setup)?;
     images::hold(node, id, spec, image).await.map_err(StartError::Setup)?;
-    let request = request::build(node, wanted, rootfs).map_err(StartError::Setup)?;
+    // It looks at the host's files, and holds mounts against each other.
+    let request = tokio::task::block_in_place(|| request::build(node, wanted, rootfs));
+    let request = request.map_err(StartError::Setup)?;
     let args = request.spec.process().as_ref().and_then(|process| process.args().clone());
     let (runtime, id) = (node.runtime.clone(), wanted.id.to_owned());
     let created = blocking(move || runtime.create(&id, request)).await?;

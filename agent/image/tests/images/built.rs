@@ -243,14 +243,18 @@ async fn a_push_tells_how_much_of_a_layer_is_compressed_and_sent() {
 }
 
 #[tokio::test]
-async fn no_command_has_copies_of_a_secret_without_end() {
+async fn no_command_has_mounts_or_copies_of_a_secret_without_end() {
     if no_root() {
         return;
     }
     let store = Store::new().await;
-    let mounts = "--mount=type=secret,id=key ".repeat(9);
-    let dockerfile = Some(format!("FROM scratch\nRUN {mounts} true\n"));
-    let spec = BuildSpec { dockerfile, ..BuildSpec::default() };
-    let error = build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap_err().to_string();
-    assert!(error.contains("more than 8 times"), "{error}");
+    for (kind, times, words) in
+        [("secret,id=key", 9, "more than 8 times"), ("tmpfs,target=/a", 257, "256 mounts")]
+    {
+        let mounts = format!("--mount=type={kind} ").repeat(times);
+        let dockerfile = Some(format!("FROM scratch\nRUN {mounts} true\n"));
+        let spec = BuildSpec { dockerfile, ..BuildSpec::default() };
+        let error = build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap_err().to_string();
+        assert!(error.contains(words), "{error}");
+    }
 }

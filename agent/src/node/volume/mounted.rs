@@ -128,6 +128,12 @@ fn is_there(files: &Path) -> bool {
     }
 }
 
+/// Without asking a server, which may not answer.
+fn is_on_device(files: &Path) -> bool {
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
+    statx(CWD, files, flags, StatxFlags::empty()).is_ok_and(|found| found.stx_dev_major != 0)
+}
+
 /// Unmounts what is at a folder, if anything; containers keep theirs.
 pub(super) fn detach(files: &Path) -> io::Result<()> {
     if !is_there(files) {
@@ -136,6 +142,10 @@ pub(super) fn detach(files: &Path) -> io::Result<()> {
     let (tell, told) = mpsc::channel();
     let path = files.to_owned();
     let unmount = move || {
+        // Any login can keep it mounted, by a container's /proc/PID/mountinfo; and a disk may go to another node.
+        if is_on_device(&path) {
+            let _ = fs::File::open(&path).map(rustix::fs::syncfs);
+        }
         let flags = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
         // Nobody listens any more when it has taken long.
         let _ = tell.send(umount2(&path, flags));
