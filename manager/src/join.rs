@@ -33,6 +33,8 @@ pub(crate) const MAX_REQUEST: usize = 8 << 10;
 const PASSED_ON: &str = "shoal-passed-on";
 /// What a certificate costs whoever asks for it ([`shoal_core::rate`]): a hundred at once, then 20 a second.
 const CERTIFICATE: Duration = Duration::from_millis(50);
+/// The same for the root, which a host asks for before it joins.
+const ROOT: Duration = Duration::from_millis(5);
 
 /// Who asks for certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -238,8 +240,11 @@ pub(crate) fn check_protocol(theirs: u32) -> Result<(), Status> {
 impl node_ca_server::NodeCa for NodeCa {
     async fn get_root(
         &self,
-        _request: Request<GetRootRequest>,
+        request: Request<GetRootRequest>,
     ) -> Result<Response<GetRootResponse>, Status> {
+        if let Some(from) = request.remote_addr() {
+            self.throttle.admit(Asker::Address(from.ip()), ROOT).await?;
+        }
         let store = self.raft.store();
         let cluster = store.cluster().ok_or_else(not_founded)?;
         let ca = ClusterCa::of(&cluster.state);

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use prost::Message;
 use shoal_proto::time::{system_time, timestamp};
-use shoal_proto::v1::{Health, NodeDescription, TaskState, TaskStatus};
+use shoal_proto::v1::{Health, NodeDescription, PortSpec, TaskState, TaskStatus};
 
 use crate::store::Task;
 
@@ -49,11 +49,12 @@ pub fn status(task: &Task, report: TaskStatus, now: SystemTime) -> Option<TaskSt
         _ if task.state() == state => task.status.since.unwrap_or_else(|| timestamp(now)),
         _ => timestamp(now),
     });
-    let mut ports = report.ports;
-    // Each is for one of those that the node was to pick a number for.
-    ports.truncate(task.ports.iter().filter(|port| port.is_left_to_node()).count());
-    ports.retain(|port| (1..=u32::from(u16::MAX)).contains(&port.published_port));
-    ports.shrink_to_fit();
+    // Each is for one of those that the node was to pick a number for, and that number is all that it says.
+    let left = task.ports.iter().filter(|port| port.is_left_to_node());
+    let picked = left.zip(report.ports.iter().map(|said| said.published_port));
+    let picked = picked.filter(|(_, number)| (1..=u32::from(u16::MAX)).contains(number));
+    let ports =
+        picked.map(|(own, published_port)| PortSpec { published_port, ..own.clone() }).collect();
     Some(TaskStatus {
         since,
         message: cut(&report.message, LONGEST_TEXT),
@@ -108,7 +109,7 @@ mod tests {
     use std::time::Duration;
 
     use shoal_proto::Timestamp;
-    use shoal_proto::v1::PortSpec;
+    use shoal_proto::v1::PublishMode;
 
     use super::*;
     use crate::testing::{service, task};
@@ -158,6 +159,17 @@ mod tests {
         task.status = status(&task, running(i64::MAX), now()).unwrap();
         let again = status(&task, running(i64::MAX), now() + Duration::from_secs(9));
         assert_eq!(again.as_ref(), Some(&task.status));
+    }
+
+    #[test]
+    fn of_a_port_the_node_says_the_number_alone() {
+        let own =
+            PortSpec { mode: PublishMode::Host.into(), target_port: 80, ..PortSpec::default() };
+        let task = Task { ports: [own.clone()].into(), ..assigned() };
+        let said =
+            PortSpec { published_port: 32_768, host_ip: "x".repeat(9999), ..PortSpec::default() };
+        let kept = status(&task, TaskStatus { ports: vec![said], ..running(5) }, now()).unwrap();
+        assert_eq!(kept.ports, [PortSpec { published_port: 32_768, ..own }]);
     }
 
     #[test]

@@ -78,9 +78,10 @@ pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> De
         return Decision::Leave;
     }
     let window = policy.window.as_ref().map(std_duration).filter(|window| !window.is_zero());
-    // Not after now, whatever another clock has said: no pause is longer than its delay.
-    let ended = last.status.since.as_ref().map_or(now, |since| system_time(since).min(now));
+    // Not after now, whatever another clock has said: no pause is longer than its delay. Nor before it was there: none is
+    // done away with.
     let created = system_time(&last.meta.created_at);
+    let ended = last.status.since.as_ref().map_or(now, |at| system_time(at).max(created).min(now));
     let started = last.not_before.as_ref().map_or(created, |at| created.max(system_time(at)));
     let lived = ended.duration_since(started).unwrap_or_default();
     // However long it took to find that out. What did its work before the first check has run.
