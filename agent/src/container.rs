@@ -31,7 +31,7 @@ pub(crate) use namespaces::{UnknownMode, namespaces};
 pub(crate) use request::{
     Place, Wanted, check, command, hostname, links, renew_files, short, uts_name,
 };
-pub(crate) use start::{StartError, attach, blocking, start, state};
+pub(crate) use start::{StartError, attach, blocking, may_run, start, state};
 pub(crate) use stop::{grace, longest_stop, send_signal, stop, stop_signal};
 pub(crate) use users::{Users, ids};
 

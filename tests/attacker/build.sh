@@ -9,5 +9,4 @@ cargo rustc -q -p shoal-attacker --release --target "$triple" -- -C target-featu
 install -m 755 "target/$triple/release/attacker" "$1/attacker"
 cc -shared -fPIC -o "$1/libnss_attacker.so.2" tests/attacker/library.c
 cc -O2 -o "$1/card" tests/attacker/card.c
-cc -O2 -static -pthread -o "$1/traced" tests/attacker/traced.c
-for name in group peer; do cc -O2 -static -o "$1/$name" "tests/attacker/$name.c"; done
+for name in group headless peer traced; do cc -O2 -static -pthread -o "$1/$name" "tests/attacker/$name.c"; done

@@ -104,7 +104,11 @@ impl Files {
 }
 
 fn mount_namespace(pid: libc::pid_t) -> io::Result<u64> {
-    fs::metadata(format!("/proc/{pid}/ns/mnt")).map(|found| found.ino())
+    inode(&sys::namespace_of(pid, "mnt")?)
+}
+
+fn inode(namespace: &fs::File) -> io::Result<u64> {
+    namespace.metadata().map(|found| found.ino())
 }
 
 /// A process that packs or unpacks a container's files.
@@ -221,16 +225,19 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
         Files::Running { pid, namespace, bare_root } => {
             // Before it is seen that the container is the same: then so is its shim.
             let opened = bare.then(|| fs::File::open(bare_root));
-            let handle = sys::Process::find(*pid).map_err(words)?;
-            if mount_namespace(*pid).ok() != Some(*namespace) {
+            let users = sys::namespace_of(pid, "user");
+            let mounts = sys::namespace_of(pid, "mnt").ok();
+            let Some(mounts) = mounts.filter(|found| inode(found).ok() == Some(*namespace)) else {
                 return Err("it has just ended; try again".to_owned());
-            }
+            };
             kept = opened.transpose().map_err(words)?;
-            let link = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/user")).ok();
-            let has_own_users = link(&pid.to_string()) != link("self");
-            setns(&handle, CloneFlags::CLONE_NEWNS).map_err(say)?;
+            // A kernel may have none.
+            let own = sys::namespace_of("self", "user").and_then(|own| inode(&own)).ok();
+            if own.is_some() {
+                user = Some(users.map_err(words)?).filter(|users| inode(users).ok() != own);
+            }
+            setns(&mounts, CloneFlags::CLONE_NEWNS).map_err(say)?;
             nix::unistd::chdir("/").map_err(say)?;
-            user = has_own_users.then_some(handle);
         }
         Files::Stopped(files, at) => {
             mount_stopped(files, at, bare)?;

@@ -14,7 +14,8 @@ use nix::mount::MsFlags;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 
 pub(crate) use process::{
-    End, Forked, Process, Successor, clone3, fork, reap, send_signal, wait, wait_among_all,
+    End, Forked, Process, Successor, clone3, fork, namespace_of, reap, send_signal, wait,
+    wait_among_all,
 };
 
 fn check(result: libc::c_long) -> io::Result<libc::c_long> {

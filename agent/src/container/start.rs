@@ -99,6 +99,14 @@ pub(crate) async fn state(node: &Node, id: &str) -> Result<ContainerState, Runti
     blocking(move || runtime.state(&id)).await
 }
 
+/// Whether it runs, or its shim does not say: a container can make that hang.
+pub(crate) async fn may_run(node: &Node, id: &str) -> bool {
+    matches!(
+        state(node, id).await,
+        Ok(ContainerState::Running { .. }) | Err(RuntimeError::Shim { .. })
+    )
+}
+
 /// Runs what waits for a container's shim or the kernel.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,

@@ -7,7 +7,6 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use shoal_proto::v1::Task;
-use shoal_runtime::ContainerState;
 
 use super::container::made_of;
 use crate::container;
@@ -54,7 +53,7 @@ pub(crate) async fn stop_by_hand(
     again: bool,
 ) -> Result<(), String> {
     let Task { id, service_name, slot, .. } = task;
-    if !matches!(container::state(node, id).await, Ok(ContainerState::Running { .. })) {
+    if !container::may_run(node, id).await {
         return Err(format!(
             "{service_name}.{slot} does not run; \"ctl service update --force {service_name}\" begins \
              its service's tasks anew"

@@ -208,6 +208,23 @@ fn a_container_that_makes_its_shim_hang_leaves_its_network_and_is_stopped() {
 }
 
 #[test]
+fn a_container_without_its_first_thread_is_copied_from_and_changes_networks() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image("headless", json!({"Cmd": ["headless"]}), |root| {
+        fs::copy(shoal_tests::for_containers("headless"), root.join("bin/headless")).unwrap();
+    });
+    let agent = &lab.agent;
+    agent.must(&["run", "-d", "--name", "box", &image]);
+    let pid = agent.must(&["inspect", "-f", "{{.State.Pid}}", "box"]);
+    let state = || fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap();
+    shoal_tests::until("its first thread has ended", state, |state| state.contains(") Z "));
+    agent.must(&["network", "create", "back"]);
+    agent.must(&["network", "connect", "back", "box"]);
+    agent.must(&["network", "disconnect", "bridge", "box"]);
+    assert!(agent.must(&["cp", "box:/etc/hostname", "-"]).contains("hostname"));
+}
+
+#[test]
 fn an_exec_that_has_its_threads_traced_ends_and_so_does_its_container() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("traced", json!({"Cmd": ["sleep", "1000"]}), |root| {

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use rustix::thread::CapabilitySet;
 
 use super::{Runtime, is_plain, parent_file};
-use crate::apparmor;
 use crate::cgroup::{CgroupMode, Group};
 use crate::error::RuntimeError;
 use crate::layer;
@@ -20,6 +19,7 @@ use crate::request::{
 };
 use crate::seccomp::{self, Program};
 use crate::shim::{Settings, StreamSettings};
+use crate::{apparmor, sys};
 
 /// For a container that is just starting, whose processes another is to be among.
 const START_PATIENCE: Duration = Duration::from_secs(5);
@@ -172,13 +172,7 @@ impl Runtime {
         };
         let (pid, is_being_made) = init()?;
         let path = PathBuf::from(format!("/proc/{pid}/ns/{kind}"));
-        // The first thread has none when it has ended before the others.
-        let opened = fs::File::open(&path).or_else(|error| {
-            let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
-            let mut files = threads.map(|thread| thread.path().join("ns").join(kind));
-            files.find_map(|file| fs::File::open(file).ok()).ok_or(error)
-        });
-        let opened = opened.map_err(RuntimeError::io("open", &path));
+        let opened = sys::namespace_of(pid, kind).map_err(RuntimeError::io("open", &path));
         // Still the same: what was opened is its.
         match init()? == (pid, is_being_made) {
             true => opened.map(NamespaceFile),

@@ -1,11 +1,22 @@
 //! Processes: made, signalled, waited for. A number may come to mean another process once its own is reaped, so
 //! what is kept of a process is its descriptor ([`Process`]).
 
+use std::fmt::Display;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use super::check;
+
+/// Opens a process's namespace of a kind, by any of its threads: the first has none when it has ended before the others.
+pub(crate) fn namespace_of(pid: impl Display, kind: &str) -> io::Result<File> {
+    File::open(format!("/proc/{pid}/ns/{kind}")).or_else(|error| {
+        let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+        let mut files = threads.map(|thread| thread.path().join("ns").join(kind));
+        files.find_map(|file| File::open(file).ok()).ok_or(error)
+    })
+}
 
 /// Who `fork` or `clone3` returned to.
 pub(crate) enum Forked {

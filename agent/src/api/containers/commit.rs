@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use shoal_image::{CommitOptions, ImageError, Reference};
 use shoal_proto::v1::CommitContainerRequest;
-use shoal_runtime::{ContainerState, MOUNT_POINTS, Runtime};
+use shoal_runtime::{MOUNT_POINTS, Runtime};
 use tonic::Status;
 
 use super::{Target, runtime_error};
@@ -56,8 +56,7 @@ pub(super) async fn commit(
         left_out: MOUNT_POINTS.map(str::to_owned).into(),
     };
     let id = target.id();
-    let state = container::state(node, id).await;
-    let is_up = matches!(state, Ok(ContainerState::Running { .. }));
+    let is_up = container::may_run(node, id).await;
     let halted = match is_up && !request.running && !node.runtime.is_paused(id) {
         true => Some(Halted::new(&node.runtime, id).await?),
         false => None,
