@@ -99,7 +99,7 @@ pub fn decompress<'a>(mut source: impl Read + 'a) -> Result<Box<dyn Read + 'a>, 
     let whole = BufReader::with_capacity(64 << 10, io::Cursor::new(start).chain(source));
     match foreign {
         Some(Foreign::Bzip2) => Ok(Box::new(MultiBzDecoder::new(whole))),
-        Some(Foreign::Xz) => Ok(Box::new(XzReader::new(whole))),
+        Some(Foreign::Xz) => Ok(Box::new(XzReader::new(whole).map_err(failed(compression))?)),
         None => compression.reader(whole).map_err(failed(compression)),
     }
 }

@@ -2,56 +2,34 @@
 
 use std::io::{self, BufRead, ErrorKind, Read};
 
-use xz4rust::{DICT_SIZE_PROFILE_0, XzDecoder};
+use liblzma::bufread::XzDecoder;
+use liblzma::stream::{CONCATENATED, Error, Stream};
 
-/// Bytes that a stream may ask a reader to remember: twice what `xz -9` asks for.
-const MOST_REMEMBERED: usize = 128 << 20;
+/// Bytes that a stream may ask of a reader: twice what `xz -9` asks it to remember, and what goes with that.
+const MOST_MEMORY: u64 = 129 << 20;
 
-/// The bytes behind the compression.
-pub(super) struct XzReader<R> {
-    source: R,
-    decoder: Box<XzDecoder<'static>>,
-    /// A stream has ended. Others may follow, with zeros before them (2.2, "Stream Padding").
-    is_between: bool,
-}
+/// The bytes behind the compression. Streams may follow each other, with zeros between them (2.2, "Stream Padding").
+pub(super) struct XzReader<R>(XzDecoder<R>);
 
 impl<R: BufRead> XzReader<R> {
-    pub(super) fn new(source: R) -> Self {
-        let decoder = XzDecoder::in_heap_with_alloc_dict_size(DICT_SIZE_PROFILE_0, MOST_REMEMBERED);
-        Self { source, decoder, is_between: false }
+    pub(super) fn new(source: R) -> io::Result<Self> {
+        let stream = Stream::new_stream_decoder(MOST_MEMORY, CONCATENATED)?;
+        Ok(Self(XzDecoder::new_stream(source, stream)))
     }
 }
 
 impl<R: BufRead> Read for XzReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while !buffer.is_empty() {
-            let input = self.source.fill_buf()?;
-            if self.is_between {
-                let padding = input.iter().take_while(|byte| **byte == 0).count();
-                if input.is_empty() {
-                    break;
+        self.0.read(buffer).map_err(|error| {
+            let why = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+                Some(Error::MemLimit) => {
+                    format!("the xz data wants more than {} MiB of memory", MOST_MEMORY >> 20)
                 }
-                self.is_between = padding == input.len();
-                self.source.consume(padding);
-                continue;
-            }
-            if input.is_empty() {
-                let why = "the xz data ends too early";
-                return Err(io::Error::new(ErrorKind::UnexpectedEof, why));
-            }
-            let decoded = self.decoder.decode(input, buffer).map_err(|error| {
-                io::Error::new(ErrorKind::InvalidData, format!("the xz data is damaged: {error}"))
-            })?;
-            self.source.consume(decoded.input_consumed());
-            if decoded.is_end_of_stream() {
-                self.decoder.reset();
-                self.is_between = true;
-            }
-            if decoded.output_produced() > 0 {
-                return Ok(decoded.output_produced());
-            }
-        }
-        Ok(0)
+                Some(inner) => format!("the xz data is damaged: {inner}"),
+                None => return error,
+            };
+            io::Error::new(ErrorKind::InvalidData, why)
+        })
     }
 }
 
@@ -66,7 +44,7 @@ mod tests {
 
     fn read(bytes: &[u8]) -> io::Result<String> {
         let mut text = String::new();
-        XzReader::new(io::BufReader::with_capacity(3, bytes)).read_to_string(&mut text)?;
+        XzReader::new(io::BufReader::with_capacity(3, bytes))?.read_to_string(&mut text)?;
         Ok(text)
     }
 
@@ -81,7 +59,13 @@ mod tests {
     }
 
     #[test]
+    fn a_header_that_ends_within_a_filter_is_damaged() {
+        let cut = b"\xfd7zXZ\0\0\0\xff\x12\xd9A\x01\x01\x03\x01\x1b\xb1\x10\xc4";
+        assert!(read(cut).unwrap_err().to_string().contains("xz data is damaged"));
+    }
+
+    #[test]
     fn a_stream_that_wants_too_much_memory_is_refused() {
-        assert!(read(LARGE).unwrap_err().to_string().contains("268435456"));
+        assert!(read(LARGE).unwrap_err().to_string().contains("MiB of memory"));
     }
 }
