@@ -1,4 +1,4 @@
-//! A bound on the work that variables make: a short line can ask for much, and keep nothing of it.
+//! A bound on the work that variables and settings make: a short line can ask for much, and keep nothing of it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,6 +15,8 @@ impl Effort {
     pub(crate) fn spend(&self, characters: usize) -> Result<(), String> {
         let add = |spent: usize| spent.checked_add(characters).filter(|sum| *sum <= MOST);
         let spent = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
-        spent.map(drop).map_err(|_| "the variables of all stages are too much work together".into())
+        spent.map(drop).map_err(|_| {
+            "the variables and settings of all stages are too much work together".into()
+        })
     }
 }

@@ -97,6 +97,10 @@ impl Dockerfile {
         // A stage uses only those above it, so that all who need one come before it from below.
         let mut needed = BTreeSet::from([target]);
         for number in (0..=target).rev() {
+            if let Origin::Stage(base) = plan.stages[number].base {
+                let spent = plan.globals.spend(self.stages[base].work_of_triggers());
+                spent.map_err(|reason| self.stages[number].place.error(reason))?;
+            }
             let needs = plan.needs(self, number);
             if needed.contains(&number) {
                 plan.order.push(number);
@@ -269,6 +273,16 @@ fn familiar(name: &str) -> &str {
 }
 
 impl Stage {
+    /// What it takes to read them, in characters.
+    fn work_of_triggers(&self) -> usize {
+        const AN_INSTRUCTION: usize = 256;
+        let work = |instruction: &Instruction| match &instruction.kind {
+            Kind::OnBuild(trigger) => AN_INSTRUCTION + trigger.len(),
+            _ => 1,
+        };
+        self.instructions.iter().map(work).sum()
+    }
+
     /// What it puts off until another stage begins with it. Each was read before, with the same result.
     fn triggers(&self) -> Vec<Instruction> {
         let put_off = self.instructions.iter().filter_map(|instruction| match &instruction.kind {

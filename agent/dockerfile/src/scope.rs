@@ -169,6 +169,11 @@ impl Scope {
         Ok(words)
     }
 
+    /// Counts work that is about to be done, as that of reading so many characters.
+    pub(crate) fn spend(&self, characters: usize) -> Result<(), String> {
+        self.outside.effort.spend(characters)
+    }
+
     /// Counts what is kept of a stage.
     pub(crate) fn take(&self, bytes: usize) -> Result<(), String> {
         let left = &self.outside.room.0;

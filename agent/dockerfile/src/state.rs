@@ -19,6 +19,8 @@ const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin
 const SHELL: [&str; 2] = ["/bin/sh", "-c"];
 /// Where BuildKit puts heredocs that are programs.
 const SCRIPTS: &str = "/dev/pipes";
+/// The work of exposing one, in characters: all ports there are can be exposed some thirty times.
+const A_PORT: usize = 32;
 
 /// A stage at one of its instructions.
 #[derive(Debug, Clone)]
@@ -185,7 +187,8 @@ impl StageState {
             }
             Kind::Env(pairs) => {
                 for (name, value) in expanded(pairs, scope)? {
-                    self.set_variable(name, value);
+                    let set = self.set_variable(name, value);
+                    set.map_err(|reason| instruction.place.error(reason))?;
                 }
             }
             Kind::Expose(texts) => {
@@ -195,6 +198,8 @@ impl StageState {
                             let want = "PORT[/tcp|udp|sctp], such as 8080/tcp";
                             text.place().error(format!("{:?} is not {want}", shortened(&ports)))
                         })?;
+                        let spent = scope.spend(ports.len() * A_PORT);
+                        spent.map_err(|reason| text.place().error(reason))?;
                         let all = object(config, "ExposedPorts");
                         all.extend(ports.into_iter().map(|port| (port, json!({}))));
                     }
@@ -236,8 +241,11 @@ impl StageState {
         Ok(())
     }
 
-    fn set_variable(&mut self, name: String, value: String) {
+    fn set_variable(&mut self, name: String, value: String) -> Result<(), String> {
         let all = list(&mut self.config, "Env");
+        if self.scope.get(&name).is_some() {
+            self.scope.spend(all.len())?;
+        }
         let is_it = |entry: &&mut Value| {
             let rest = entry.as_str().and_then(|entry| entry.strip_prefix(&name[..]));
             rest.is_some_and(|rest| rest.starts_with('='))
@@ -250,6 +258,7 @@ impl StageState {
             None => all.push(entry),
         }
         self.scope.set(name, value);
+        Ok(())
     }
 
     /// An empty list is as good as none.

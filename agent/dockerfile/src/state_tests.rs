@@ -74,7 +74,7 @@ fn a_step_depends_on_the_variables_that_it_names() {
         Dockerfile::parse("Dockerfile", "FROM scratch\nCOPY a$A ${B:-$C} /\nRUN a\n").unwrap();
     let mut state = StageState::new(&Scope::default(), RunConfig::new());
     for (name, value) in [("A", "1"), ("C", "2"), ("D", "3")] {
-        state.set_variable(name.to_owned(), value.to_owned());
+        state.set_variable(name.to_owned(), value.to_owned()).unwrap();
     }
     let used = |number: usize| {
         let used = state.scope().used(&file.stages[0].instructions[number]);
@@ -159,4 +159,23 @@ fn mounts_have_their_defaults_and_paths_from_the_root() {
         Mount::Ssh { id: text("default"), required: false, target: None, owner: owner(0o600) },
     ];
     assert_eq!(runs[0].0.mounts(&runs[0].1).unwrap(), want);
+}
+
+#[test]
+fn no_short_line_is_work_without_end() {
+    let many: String = (0..9000).map(|number| format!(" V{number}=")).collect();
+    for lines in [
+        format!("EXPOSE{}", " 1-65535".repeat(33)),
+        format!("ENV{many}\nENV{}", " V0=".repeat(9000)),
+    ] {
+        let file = Dockerfile::parse("Dockerfile", &format!("FROM scratch\n{lines}\n")).unwrap();
+        let plan = file.plan(&PlanOptions::default()).unwrap();
+        let mut state = StageState::new(&plan.globals, RunConfig::new());
+        let refused = file.stages[0].instructions.iter().find_map(|one| state.apply(one).err());
+        assert!(refused.unwrap().to_string().contains("too much work"));
+    }
+    let text =
+        format!("FROM scratch AS a\n{}{}", "ONBUILD RUN x\n".repeat(1000), "FROM a\n".repeat(300));
+    let refused = Dockerfile::parse("Dockerfile", &text).unwrap().plan(&PlanOptions::default());
+    assert!(refused.err().unwrap().to_string().contains("too much work"));
 }

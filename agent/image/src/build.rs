@@ -19,6 +19,7 @@
 
 mod apart;
 mod arguments;
+mod aside;
 mod chmod;
 mod command;
 mod context;
@@ -82,6 +83,7 @@ use result::Finished;
 use solver::Solver;
 use stop::Stop;
 
+use self::aside::aside;
 use crate::error::ImageError;
 use crate::reference::Reference;
 use crate::registry::{Logins, Reach};
@@ -129,7 +131,7 @@ impl ImageStore {
         let reach = Reach::of_strangers(Arc::new(move |address| commands.is_apart(address)));
         let (contexts, images) = self.open_contexts(&spec, contexts, &reach, &report).await?;
         let (name, text) = script(&spec, &contexts[""])?;
-        let file = Arc::new(Dockerfile::parse(&name, &text)?);
+        let file = Arc::new(aside(|| Dockerfile::parse(&name, &text))?);
         // Folders are called so, too.
         let platforms = spec.platforms.iter().map(|one| one.to_string().parse());
         let platforms = platforms.collect::<Result<_, PlatformError>>();
@@ -149,12 +151,12 @@ impl ImageStore {
         let mut stages = Vec::new();
         for (number, platform) in platforms.into_iter().enumerate() {
             let options = options(&spec, &platform, contexts.keys().chain(images.keys()));
-            let plan = file.plan(&options)?;
+            let plan = aside(|| file.plan(&options))?;
             arguments::dated(Arc::make_mut(&mut spec), &plan.globals)?;
             if number == 0 {
                 let bases = self.bases(&plan);
                 let ignore = Some(&*contexts[""].ignore);
-                for warning in file.check(&plan, &options, &bases, ignore)? {
+                for warning in aside(|| file.check(&plan, &options, &bases, ignore))? {
                     report.warn(warned(warning)).await;
                 }
                 if spec.check {

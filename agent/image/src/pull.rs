@@ -107,7 +107,8 @@ async fn pull_with_room(
     }
     match pulled {
         Err(ImageError::DiskFull { path }) => {
-            let packed: u64 = board.rows.get().into_iter().flatten().map(Row::total).sum();
+            let packed: u64 =
+                board.rows.get().into_iter().flatten().map(Row::total).fold(0, u64::saturating_add);
             // Kept as it came, and unpacked, which is three times as much as a rule.
             match store.make_room(packed.saturating_mul(4)).await?.freed {
                 0 => Err(ImageError::DiskFull { path }),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::FileType;
 use shoal_dockerfile::Pattern;
-use shoal_files::kind;
+use shoal_files::{Memory, kind};
 
 use super::error::CopyError;
 use super::tree::{Place, Tree, fits};
@@ -33,12 +33,13 @@ impl Source {
 }
 
 /// All that a source names in a folder, in order. A path without wildcards is there, or it is an error; wildcards may name
-/// nothing. `deep`: `**` goes through folders.
+/// nothing. `deep`: `**` goes through folders. `memory` is for what wildcards name.
 pub(super) fn find(
     tree: &Tree,
     folder: &Path,
     text: &str,
     deep: bool,
+    memory: &mut Memory,
 ) -> Result<Vec<Source>, CopyError> {
     let path = &folder.join(text);
     let at = |error| CopyError::at(path)(error);
@@ -73,6 +74,7 @@ pub(super) fn find(
         fits(&path).map_err(at)?;
         let Some(own) = dir.look(&name).map_err(at)? else { continue };
         if matches {
+            memory.take::<(Source, Source)>(&path).map_err(at)?;
             found.push(Source { path, name });
         } else if kind(&own.stat) == FileType::Directory {
             let inner = dir.enter(&name).map_err(at)?;

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::FileType;
 use shoal_dockerfile::Ignore;
-use shoal_files::kind;
+use shoal_files::{Memory, kind};
 
 use super::context::{Opened, extract};
 use super::error::CopyError;
@@ -19,6 +19,9 @@ use super::stop::Stop;
 use super::tree::{Found, Tree};
 use crate::layer::{Archive, decompress};
 use crate::store::Inner;
+
+/// Bytes of the paths that one source names: those of half a million files. Links can lead to the same ones again and again.
+const ROOM: usize = 128 << 20;
 
 /// Something to copy.
 #[derive(Clone)]
@@ -82,7 +85,8 @@ impl Put {
         let mut held = Vec::new();
         for wanted in &self.sources {
             let tree = &wanted.from.tree;
-            for (pivot, source) in self.sources(wanted)? {
+            for (pivot, source) in self.sources(wanted, stop)? {
+                stop.check().map_err(|_| CopyError::Stopped)?;
                 let (place, name) = (source.open(tree)?, source.name);
                 let is_folder = place.dir.is_some();
                 let mut filter = Filter::default();
@@ -138,10 +142,11 @@ impl Put {
 
     /// All that a source names, each with the folder from which on its own are kept (`--parents`): that is what stands
     /// before `/./`.
-    fn sources(&self, wanted: &Wanted) -> Result<Vec<(PathBuf, Source)>, CopyError> {
+    fn sources(&self, wanted: &Wanted, stop: &Stop) -> Result<Vec<(PathBuf, Source)>, CopyError> {
         let (tree, root) = (&wanted.from.tree, Path::new(""));
+        let memory = &mut Memory::new(ROOM);
         let Some((pivot, rest)) = wanted.path.split_once("/./").filter(|_| self.parents) else {
-            let find = |path| find(tree, root, path, self.parents);
+            let mut find = |path| find(tree, root, path, self.parents, memory);
             // Dockerfile reference, "COPY, Source": `../a` means `a`. Where there is none, it is told as it was written.
             let found = match wanted.path.trim_start_matches("../") {
                 within if within == wanted.path => find(within)?,
@@ -152,13 +157,19 @@ impl Put {
         };
         let (rest, is_pattern) = (rest.trim_start_matches('/'), is_pattern(pivot));
         let mut all = Vec::new();
-        for source in find(tree, root, pivot, false)? {
+        for source in find(tree, root, pivot, false, memory)? {
+            stop.check().map_err(|_| CopyError::Stopped)?;
             let place = source.open(tree)?;
             // Not everything that a pattern leads to has it.
-            match find(tree, &place.path, rest, true) {
+            match find(tree, &place.path, rest, true, memory) {
                 _ if is_pattern && place.dir.is_none() => {}
                 Err(CopyError::Missing(_)) if is_pattern => {}
-                found => all.extend(found?.into_iter().map(|one| (place.path.clone(), one))),
+                found => {
+                    for one in found? {
+                        memory.take::<PathBuf>(&place.path).map_err(CopyError::at(&place.path))?;
+                        all.push((place.path.clone(), one));
+                    }
+                }
             }
         }
         Ok(all)

@@ -129,8 +129,10 @@ impl Step {
             let current =
                 if layer.state == LayerState::Exists { layer.total } else { layer.current };
             layers.insert(layer.digest, (current, layer.total));
-            step.current_bytes = layers.values().map(|(current, _)| current).sum();
-            step.total_bytes = layers.values().map(|(_, total)| total).sum();
+            step.current_bytes =
+                layers.values().map(|(current, _)| *current).fold(0, u64::saturating_add);
+            step.total_bytes =
+                layers.values().map(|(_, total)| *total).fold(0, u64::saturating_add);
             let _ = sender.try_send(told(Progress::Step(step.clone())));
         }
     }

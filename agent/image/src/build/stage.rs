@@ -11,6 +11,7 @@ use shoal_dockerfile::{
 };
 use shoal_proto::platform::Platform;
 
+use super::aside::aside;
 use super::chmod::Chmod;
 use super::context::Opened;
 use super::early::Coming;
@@ -138,7 +139,8 @@ impl<'a> Work<'a> {
         };
         let rest = serde_json::to_vec(&document).map_or(0, |text| text.len());
         state.count(rest + history.iter().map(Past::size).sum::<usize>(), place)?;
-        let triggers = if planned.is_replaced { Vec::new() } else { state.take_triggers(stage)? };
+        let triggers =
+            if planned.is_replaced { Vec::new() } else { aside(|| state.take_triggers(stage))? };
         names.total += own(&triggers);
         Ok(Self {
             solver,
@@ -163,7 +165,7 @@ impl<'a> Work<'a> {
             false => &solver.file.stages[self.number].instructions[..],
         };
         let all: Vec<&Instruction> = triggers.iter().chain(own).collect();
-        let (mut early, work) = self.begin_early(&all);
+        let (mut early, work) = aside(|| self.begin_early(&all));
         let follow = async {
             for (number, instruction) in all.iter().enumerate() {
                 self.follow(instruction, early.remove(&number)).await?;
@@ -196,7 +198,9 @@ impl<'a> Work<'a> {
         instruction: &Instruction,
         early: Option<Coming>,
     ) -> Result<(), BuildError> {
-        self.state.apply(instruction)?;
+        aside(|| self.state.apply(instruction))?;
+        // Else no other task of this thread, nor the end of the build, has a turn among those that are no steps.
+        tokio::task::yield_now().await;
         let created_by = instruction.original.clone();
         if !is_step(instruction) {
             self.history.push(Past::Own { created_by, created: None, has_layer: false });

@@ -411,6 +411,21 @@ async fn no_path_is_longer_than_any_can_be() {
 }
 
 #[tokio::test]
+async fn links_to_one_folder_name_no_files_without_end() {
+    let Some(bench) = Bench::new().await else { return };
+    let deep = format!("{}/", "d".repeat(250)).repeat(15);
+    fs::create_dir(bench.context().join("l")).unwrap();
+    for number in 0..150 {
+        bench.write(&format!("{deep}{number}"), "");
+        let link = bench.context().join(format!("l/{number}"));
+        std::os::unix::fs::symlink(format!("../{deep}"), link).unwrap();
+    }
+    let (failed, _) = bench.build("FROM scratch\nCOPY --parents /l/*/./* /x/\n").await;
+    let said = failed.unwrap_err().to_string();
+    assert!(said.contains("too "), "{said}");
+}
+
+#[tokio::test]
 async fn what_is_ignored_or_leads_out_is_not_copied() {
     let Some(bench) = Bench::new().await else { return };
     bench.write(".dockerignore", "*\n!src\nsrc/*.key\n");

@@ -148,6 +148,8 @@ impl Session {
         sent: &Arc<Counter>,
     ) -> Result<(), RegistryError> {
         let part = |from, to| Part { path: path.to_owned(), from, to, sent: Arc::clone(sent) };
+        // The registry may say that it has more than there is; its check of the digest tells.
+        place.from = place.from.min(blob.size);
         while blob.size - place.from > size {
             let to = place.from + size;
             let answer = self.send_part(Method::PATCH, &place.url, part(place.from, to)).await?;
