@@ -233,7 +233,26 @@ fn the_rules_of_one_firewall_stay_until_those_of_the_other_hold() {
     agent.set_flags(&["--firewall", "iptables"]);
     agent.restart();
     until("they have gone", || tables(&agent), |tables| !tables.contains(&own));
-    assert!(agent.host.run("iptables-save", &[]).contains("-j DROP"));
+    // And back, where nft takes no rules.
+    let has_iptables =
+        |agent: &Agent| agent.host.run("iptables", &["-S", "FORWARD"]).contains("SHOAL");
+    assert!(has_iptables(&agent));
+    let (programs, path) = (agent.dir().join("bin"), std::env::var("PATH").unwrap());
+    fs::create_dir(&programs).unwrap();
+    let script = format!(
+        "#!/bin/sh\ncase \"$*\" in *-f*) echo no room >&2; exit 1;; esac\nPATH='{path}' exec nft \"$@\"\n"
+    );
+    fs::write(programs.join("nft"), script).unwrap();
+    fs::set_permissions(programs.join("nft"), Permissions::from_mode(0o755)).unwrap();
+    agent.end("-9");
+    agent.set_environment(&[("PATH", &format!("{}:{path}", programs.display()))]);
+    agent.set_flags(&["--firewall", "nftables"]);
+    agent.restart();
+    until("it has tried", || agent.log(), |log| log.contains("no room"));
+    assert!(has_iptables(&agent));
+    fs::remove_file(programs.join("nft")).unwrap();
+    agent.must(&["run", "--rm", "busybox", "true"]);
+    assert!(!has_iptables(&agent) && tables(&agent).contains(&own));
 }
 
 /// Without its rules a container would reach all networks.

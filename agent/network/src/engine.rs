@@ -285,6 +285,14 @@ impl Engine {
         if views.iter().all(View::is_idle) {
             return if applied.has_rules { self.clear_rules(applied).await } else { Ok(()) };
         }
+        applied.has_rules = true;
+        // First of all: beside iptables, the former's rules would pass for old ones of this engine's, and go.
+        if applied.former.is_some() {
+            applied.firewall.apply(views).await?;
+        }
+        if let Some(former) = applied.former.take() {
+            former.clear().await;
+        }
         if let Some(coexist) = &self.shared.coexist {
             let is_first = applied.desired.is_none();
             match (applied.families.is_empty(), families.is_empty()) {
@@ -293,12 +301,8 @@ impl Engine {
                 _ => {}
             }
         }
-        applied.has_rules = true;
         applied.firewall.apply(views).await?;
         applied.families = families;
-        if let Some(former) = applied.former.take() {
-            former.clear().await;
-        }
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use budget::Budget;
 
@@ -16,6 +16,16 @@ use crate::desired::Protocol;
 /// The state of a socket of TCP's that listens. Those are listed first.
 const LISTENS: &str = "0A";
 
+/// One look at the kernel's lists takes milliseconds, and serves for all ports that are tried together.
+const FRESH: Duration = Duration::from_millis(200);
+
+/// A socket's inode and address.
+type Listener = (String, IpAddr);
+/// By their ports.
+type Listeners = BTreeMap<u16, Vec<Listener>>;
+
+/// The last look, and when that was.
+static SEEN: Mutex<BTreeMap<Protocol, (Instant, Listeners)>> = Mutex::new(BTreeMap::new());
 static FOR_SOCKETS: Budget = Budget::new();
 static FOR_PROCESSES: Budget = Budget::new();
 /// What was found last for each port: a socket's inode, and its program.
@@ -34,9 +44,22 @@ fn tables(protocol: Protocol) -> &'static [&'static str] {
     }
 }
 
-/// The inodes and addresses of the sockets that listen on the port.
-fn listening(protocol: Protocol, port: u16, until: Instant) -> Result<Vec<(String, IpAddr)>, Late> {
-    let mut found = Vec::new();
+/// The inodes and addresses of the sockets that listen on a port that somebody was just seen to have.
+fn listening(protocol: Protocol, port: u16) -> Vec<Listener> {
+    let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_known =
+        |(at, ports): &(Instant, Listeners)| at.elapsed() < FRESH && ports.contains_key(&port);
+    // Where there is no time, what was seen last is the best that is known.
+    if !seen.get(&protocol).is_some_and(is_known)
+        && let Ok(ports) = FOR_SOCKETS.spend(|until| listeners(protocol, until))
+    {
+        seen.insert(protocol, (Instant::now(), ports));
+    }
+    seen.get(&protocol).and_then(|(_, ports)| ports.get(&port)).cloned().unwrap_or_default()
+}
+
+fn listeners(protocol: Protocol, until: Instant) -> Result<Listeners, Late> {
+    let mut found = Listeners::new();
     for table in tables(protocol).iter().filter_map(|table| File::open(table).ok()) {
         in_time(until)?;
         for line in BufReader::new(table).lines().map_while(Result::ok).skip(1) {
@@ -47,11 +70,10 @@ fn listening(protocol: Protocol, port: u16, until: Instant) -> Result<Vec<(Strin
             if protocol == Protocol::Tcp && state != LISTENS {
                 break;
             }
-            if local
-                .rsplit_once(':')
-                .is_some_and(|(_, own)| u16::from_str_radix(own, 16) == Ok(port))
-            {
-                found.extend(address(&line).map(|address| (inode.to_owned(), address)));
+            let port =
+                local.rsplit_once(':').and_then(|(_, port)| u16::from_str_radix(port, 16).ok());
+            if let Some((port, address)) = port.zip(address(&line)) {
+                found.entry(port).or_default().push((inode.to_owned(), address));
             }
         }
     }
@@ -64,7 +86,7 @@ fn in_time(until: Instant) -> Result<(), Late> {
 
 /// Whether somebody is seen to listen on the port, and only for programs on this host.
 pub(crate) fn is_on_loopback_alone(protocol: Protocol, port: u16) -> bool {
-    let found = FOR_SOCKETS.spend(|until| listening(protocol, port, until)).unwrap_or_default();
+    let found = listening(protocol, port);
     !found.is_empty() && found.iter().all(|(_, address)| address.is_loopback())
 }
 
@@ -82,8 +104,7 @@ fn address(line: &str) -> Option<IpAddr> {
 
 /// Who listens on the port, and where: `nginx (pid 4711, nginx.service) at 0.0.0.0:80`. None when nobody is seen to.
 pub(crate) fn owner(protocol: Protocol, port: u16) -> Option<String> {
-    let found = FOR_SOCKETS.spend(|until| listening(protocol, port, until)).ok()?;
-    let (inode, address) = found.into_iter().next()?;
+    let (inode, address) = listening(protocol, port).into_iter().next()?;
     let mut programs = PROGRAMS.lock().unwrap_or_else(PoisonError::into_inner);
     let known = programs.get(&(protocol, port)).filter(|(known, _)| *known == inode).cloned();
     let search = || FOR_PROCESSES.spend(|until| program(&inode, until));
@@ -140,9 +161,17 @@ mod tests {
     }
 
     #[test]
+    fn hundreds_of_ports_are_seen_to_be_on_loopback() {
+        let held: Vec<_> =
+            (0..500).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        let mut ports = held.iter().map(|one| one.local_addr().unwrap().port());
+        assert!(ports.all(|port| is_on_loopback_alone(Protocol::Tcp, port)));
+    }
+
+    #[test]
     fn no_search_goes_on_beyond_its_time() {
         assert_eq!(program("1", Instant::now()), Err(Late));
-        assert_eq!(listening(Protocol::Tcp, 1, Instant::now()), Err(Late));
+        assert_eq!(listeners(Protocol::Tcp, Instant::now()), Err(Late));
     }
 
     #[test]
