@@ -9,8 +9,8 @@ use http_body_util::{BodyStream, StreamBody};
 use prost::bytes::BytesMut;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tokio::sync::Semaphore;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 /// Whether it is compressed, and its length (gRPC over HTTP2, "Length-Prefixed-Message").
 const PREFIX: usize = 5;
@@ -31,7 +31,7 @@ pub(crate) struct Parts {
 /// How long a message of so many bytes has to wait.
 pub(crate) type Pace = Box<dyn Fn(u32) -> Duration + Send>;
 
-/// The same body, a message at a time. Each takes of `room` until the next is asked for.
+/// The same body, in whole messages. Each takes of `room` until the next is asked for.
 pub(crate) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Body {
     let messages = async_stream::try_stream! {
         let (mut pieces, mut buffer) = (BodyStream::new(body), BytesMut::new());
@@ -43,22 +43,25 @@ pub(crate) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace
                     Err(Status::out_of_range(format!("a message has {} bytes at the most", parts.longest)))?;
                 }
                 if taken.is_none() {
-                    let wait = pace(length);
-                    if !wait.is_zero() {
-                        tokio::time::sleep(wait).await;
-                    }
+                    pause(pace(length)).await;
                     taken = room.acquire_many(length).await.ok();
                 }
-                let whole = PREFIX + length as usize;
-                if buffer.len() >= whole {
-                    let message = buffer.split_to(whole).freeze();
-                    if count(&message[PREFIX..], parts) > parts.most {
+                if let Some(first) = whole_one(&buffer) {
+                    if count(first, parts) > parts.most {
                         Err(Status::out_of_range(format!("a message has {} parts at the most", parts.most)))?;
                     }
-                    // Else it would keep the room of the longest. Not after each of many short ones, which would cost their square.
-                    if buffer.len() < whole {
-                        buffer = BytesMut::from(&buffer[..]);
+                    // Those that have come with it go with it: who gets many short frames ends the connection.
+                    let (mut whole, mut wait) = (PREFIX + first.len(), Duration::ZERO);
+                    while let Some(next) = whole_one(&buffer[whole..])
+                        && next.len() <= parts.longest as usize
+                        && count(next, parts) <= parts.most
+                    {
+                        (whole, wait) = (whole + PREFIX + next.len(), wait.max(pace(next.len() as u32)));
                     }
+                    pause(wait).await;
+                    let message = buffer.split_to(whole).freeze();
+                    // Else it would keep the room of the longest.
+                    buffer = BytesMut::from(&buffer[..]);
                     yield http_body::Frame::data(message);
                     taken = None;
                     continue;
@@ -77,6 +80,18 @@ pub(crate) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace
     Body::new(StreamBody::new(messages.map(|frame: Result<_, Status>| frame)))
 }
 
+/// The first message of these bytes, when all of it is there.
+fn whole_one(bytes: &[u8]) -> Option<&[u8]> {
+    let ([_, length @ ..], rest) = bytes.split_first_chunk::<PREFIX>()?;
+    rest.get(..u32::from_be_bytes(*length) as usize)
+}
+
+async fn pause(time: Duration) {
+    if !time.is_zero() {
+        tokio::time::sleep(time).await;
+    }
+}
+
 /// What a node answers to a call at `path` that is passed on to it: whoever has asked decodes it, and trusts this node.
 #[must_use]
 pub fn checked_answer(path: &str, answer: Body) -> Body {
@@ -89,10 +104,25 @@ pub fn checked_answer(path: &str, answer: Body) -> Body {
         "CopyFromContainer",
         "Build",
     ];
-    let is_of_bytes = path.rsplit('/').next().is_some_and(|call| OF_BYTES.contains(&call));
-    let parts =
-        Parts { longest: ROOM as u32, most: 300_000, depth: if is_of_bytes { 1 } else { 8 } };
-    checked(answer, parts, Arc::new(Semaphore::new(ROOM)), Box::new(|_| Duration::ZERO))
+    let (most, depth) = match path.rsplit('/').next().unwrap_or_default() {
+        call if OF_BYTES.contains(&call) => (1000, 1),
+        // A path for each file.
+        "DiffContainer" => (4_000_000, 2),
+        _ => (300_000, 8),
+    };
+    let parts = Parts { longest: ROOM as u32, most, depth };
+    let answer =
+        checked(answer, parts, Arc::new(Semaphore::new(ROOM)), Box::new(|_| Duration::ZERO));
+    // As an error it would be a connection that breaks, which says nothing.
+    Body::new(StreamBody::new(BodyStream::new(answer).map(|frame| match frame {
+        Err(refusal) if refusal.code() == Code::OutOfRange => {
+            let mut trailers = http::HeaderMap::new();
+            Status::out_of_range(format!("that node answers too much: {}", refusal.message()))
+                .add_header(&mut trailers)?;
+            Ok(http_body::Frame::trailers(trailers))
+        }
+        frame => frame,
+    })))
 }
 
 /// Until there are too many. A text counts as far as it can be read as a message, which is hardly ever far.
@@ -147,9 +177,8 @@ mod tests {
     async fn a_message_of_too_many_parts_is_not_passed_on() {
         let mut body =
             body([message(9), message(0), message(10)].concat(), &Arc::new(Semaphore::new(ROOM)));
-        for parts in [9, 0] {
-            assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), message(parts));
-        }
+        let together = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        assert_eq!(together, [message(9), message(0)].concat());
         assert!(body.frame().await.unwrap().is_err());
     }
 
@@ -162,7 +191,9 @@ mod tests {
             checked_answer(path, Body::new(body)).collect()
         };
         assert!(answer("/Containers/Top", 1000).await.unwrap().trailers().is_some());
-        assert!(answer("/Containers/Top", 500_000).await.is_err());
+        let refused = answer("/Containers/Top", 500_000).await.unwrap();
+        let status = Status::from_header_map(refused.trailers().unwrap()).unwrap();
+        assert!(status.code() == Code::OutOfRange && refused.to_bytes().is_empty());
     }
 
     #[tokio::test]

@@ -235,6 +235,31 @@ fn who_may_not_join_is_told_why() {
     assert!(last.code == 1 && last.stderr.contains("is the only manager"), "{last:#?}");
 }
 
+#[test]
+fn all_of_many_short_lines_come_from_another_node() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let manager = &cluster.managers[0];
+    cluster.workers[0].import_busybox();
+    manager.import_busybox();
+    let create = [
+        "service",
+        "create",
+        "--name",
+        "l",
+        "--constraint",
+        "node.role==worker",
+        "--stop-grace-period",
+        "0s",
+    ];
+    manager.must(&[&create[..], &["busybox", "sh", "-c", "seq 50000; sleep 1000"]].concat());
+    until("all is written", || manager.must(&["logs", "-n", "1", "l.1"]), |last| last == "50000\n");
+    assert_eq!(manager.must(&["logs", "l.1"]).lines().count(), 50_000);
+}
+
 /// A worker says by itself which volumes it has.
 #[test]
 fn a_container_like_a_services_takes_nothing_to_a_node_that_is_not_for_it() {

@@ -66,7 +66,9 @@ pub(crate) fn try_again(
 pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> Decision {
     // Its node was told to, and no manager: somebody has restarted it, which is no failure.
     if last.state() == TaskState::Shutdown {
-        return Decision::Restart { failures: 0, at: None };
+        // Nobody does that to one that has just been made, over and over; a node can say so.
+        let at = system_time(&last.meta.created_at).min(now) + FIRST_DELAY;
+        return Decision::Restart { failures: 0, at: (at > now).then_some(at) };
     }
     let failed = last.state() != TaskState::Complete;
     let wanted = match policy.condition() {
