@@ -18,14 +18,13 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use http::{Request, Response};
 use shoal_manager::ca::Credentials;
-use shoal_manager::turns::Turns;
 use shoal_proto::FILE_DESCRIPTOR_SET;
 use shoal_proto::v1::builds_server::BuildsServer;
 use shoal_proto::v1::images_server::ImagesServer;
 use shoal_proto::v1::lock_server::LockServer;
 use shoal_proto::v1::volumes_server::VolumesServer;
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -39,6 +38,7 @@ use tower::{Service, ServiceExt};
 
 pub(crate) use caller::{Caller, ToItsEnd, process_of};
 
+use self::connection::Strangers;
 use crate::api::{BuildsApi, Control, Elsewhere, ImagesApi, LockApi, Reach, Visitors, VolumesApi};
 use crate::config::Config;
 use crate::registry::Registry;
@@ -50,8 +50,6 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests under way on one connection. Each may hold a message that is not whole.
 const STREAMS: u32 = 200;
-/// The same of one that has shown no certificate.
-const STRANGERS_CALLS: usize = 4;
 /// Of a request; as many as the registry's port takes, and a few of the node that passes it on.
 const HEADERS: usize = 110;
 /// The group that may use the socket when the settings name none.
@@ -170,12 +168,13 @@ pub(crate) async fn nodes(
         () = stop.cancelled() => None,
     };
     let Some(credentials) = known else { return Ok(()) };
+    let strangers = Strangers::default();
     let routes = axum::Router::new().fallback_service(AtNode {
         role,
         visitors,
         registry,
         giver,
-        strangers: Turns::default(),
+        strangers: strangers.clone(),
     });
     Server::builder()
         .tcp_nodelay(true)
@@ -184,7 +183,7 @@ pub(crate) async fn nodes(
         .max_concurrent_streams(STREAMS)
         .add_routes(Routes::from(routes))
         .serve_with_incoming_shutdown(
-            handshake::connections(listener, credentials),
+            handshake::connections(listener, credentials, strangers),
             stop.cancelled(),
         )
         .await
@@ -205,8 +204,7 @@ struct AtNode {
     visitors: Visitors,
     registry: Registry,
     giver: Giver,
-    /// By their connections.
-    strangers: Turns<SocketAddr>,
+    strangers: Strangers,
 }
 
 impl Service<Request<axum::body::Body>> for AtNode {
@@ -221,14 +219,13 @@ impl Service<Request<axum::body::Body>> for AtNode {
     fn call(&mut self, request: Request<axum::body::Body>) -> Self::Future {
         let Self { role, visitors, registry, giver, strangers } = self.clone();
         Box::pin(async move {
+            if stranger(&request).is_some_and(|from| !strangers.may_call(from)) {
+                return Ok(Status::resource_exhausted("too many calls").into_http());
+            }
             // A header of one byte takes a hundred for as long as its request is there (RFC 7541, section 6.1).
             if request.headers().len() > HEADERS {
                 return Ok(Status::invalid_argument("too many headers").into_http());
             }
-            let turn = stranger(&request).map(|from| strangers.of(from, STRANGERS_CALLS));
-            let Ok(_turn) = turn.map(Semaphore::try_acquire_owned).transpose() else {
-                return Ok(Status::resource_exhausted("too many calls at a time").into_http());
-            };
             if Visitors::expect(request.uri().path()) {
                 return Ok(visitors.serve(request.map(Body::new)).await);
             }

@@ -33,14 +33,16 @@ const MASKED: [&str; 12] = [
     "/sys/firmware",
 ];
 /// Hidden too: what tells root of the host's memory, page by page and object by object, and the interrupts' counts in
-/// their other place. By those a process follows what others do, and aims at the kernel's heap.
-const ALSO_MASKED: [&str; 10] = [
+/// their other place. By those a process follows what others do, and aims at the kernel's heap. And what acts when it is read:
+/// `hot_add` of zram makes a device.
+const ALSO_MASKED: [&str; 11] = [
     "/proc/kpagecgroup",
     "/proc/kpagecount",
     "/proc/kpageflags",
     "/proc/pagetypeinfo",
     "/proc/slabinfo",
     "/proc/vmallocinfo",
+    "/sys/class/zram-control",
     "/sys/kernel/irq",
     "/sys/kernel/mm/damon",
     "/sys/kernel/mm/page_idle",

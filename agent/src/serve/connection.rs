@@ -4,15 +4,16 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use rustls::pki_types::CertificateDer;
+use shoal_core::rate::Limiter;
 use shoal_manager::ca::{NodeCertificate, peer_identity};
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
@@ -24,7 +25,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use super::places::Places;
+use super::places::{Places, host};
 
 /// Connections of hosts that have shown no certificate: they are here to get one, which takes seconds.
 const STRANGERS: usize = 128;
@@ -32,6 +33,11 @@ const STRANGERS: usize = 128;
 const STRANGERS_STAY: Duration = Duration::from_secs(30);
 /// What he sends for that is some thousand bytes; a server keeps all that it is sent until a request is whole.
 const STRANGERS_BYTES: usize = 256 << 10;
+/// He needs one.
+const STRANGERS_CALLS: usize = 2;
+/// What a connection costs his host ([`shoal_core::rate`]), and one that he has made more calls by.
+const A_STRANGER: Duration = Duration::from_millis(10);
+const TOO_MANY_CALLS: Duration = Duration::from_secs(1);
 
 /// Of one worker, which needs a handful: for its session, for layers, for the registry.
 const WORKERS_EACH: usize = 32;
@@ -61,25 +67,53 @@ struct Stranger {
 
 /// Those that there are. Clones share them.
 #[derive(Clone)]
-pub(super) struct Strangers(Arc<Mutex<Places<CancellationToken>>>);
+pub(super) struct Strangers(Arc<Mutex<Present>>);
+
+struct Present {
+    places: Places<CancellationToken>,
+    /// Each one's place, and the calls that he has made.
+    calls: BTreeMap<SocketAddr, (CancellationToken, usize)>,
+    allowances: Limiter<IpAddr>,
+    /// What the times in those count from.
+    origin: Instant,
+}
 
 impl Default for Strangers {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(Places::new(STRANGERS))))
+        let (calls, allowances) = Default::default();
+        let (places, origin) = (Places::new(STRANGERS), Instant::now());
+        Self(Arc::new(Mutex::new(Present { places, calls, allowances, origin })))
     }
 }
 
 impl Strangers {
-    fn admit(&self, address: IpAddr) -> Stranger {
+    /// None while his host has had more than its share.
+    fn admit(&self, from: SocketAddr) -> Option<Stranger> {
         let place = CancellationToken::new();
-        let given_up = {
-            let mut places = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            places.forget(CancellationToken::is_cancelled);
-            places.add(address, place.clone())
-        };
-        given_up.iter().for_each(CancellationToken::cancel);
+        let mut present = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = present.origin.elapsed();
+        present.allowances.admit(host(from.ip()), A_STRANGER, Duration::ZERO, now)?;
+        present.places.forget(CancellationToken::is_cancelled);
+        present.places.add(from.ip(), place.clone()).iter().for_each(CancellationToken::cancel);
+        present.calls.retain(|_, (place, _)| !place.is_cancelled());
+        present.calls.insert(from, (place.clone(), 0));
         let until = tokio::time::timeout(STRANGERS_STAY, place.clone().cancelled_owned());
-        Stranger { _place: place.drop_guard(), until: Box::pin(until), room: STRANGERS_BYTES }
+        Some(Stranger { _place: place.drop_guard(), until: Box::pin(until), room: STRANGERS_BYTES })
+    }
+
+    /// Counts a call. With one too many his connection ends: a refusal costs more than to ask again.
+    pub(super) fn may_call(&self, from: SocketAddr) -> bool {
+        let mut present = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some((place, calls)) = present.calls.get_mut(&from) else { return false };
+        *calls += 1;
+        if *calls <= STRANGERS_CALLS {
+            return true;
+        }
+        place.cancel();
+        present.calls.remove(&from);
+        let now = present.origin.elapsed();
+        present.allowances.spend(host(from.ip()), TOO_MANY_CALLS, now);
+        false
     }
 }
 
@@ -102,17 +136,17 @@ impl Workers {
 }
 
 impl Connection {
-    /// None for one too many of a worker's.
+    /// None for one too many of a worker's, or of a host's without a certificate.
     pub(super) fn of(
         stream: TlsStream<TcpStream>,
-        address: IpAddr,
+        from: SocketAddr,
         strangers: &Strangers,
         workers: &Workers,
         own: watch::Receiver<NodeCertificate>,
     ) -> Option<Self> {
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let (stranger, worker) = match shown.and_then(|shown| peer_identity(shown).ok()) {
-            None => (Some(strangers.admit(address)), None),
+            None => (Some(strangers.admit(from)?), None),
             Some(known) if known.role == NodeRole::Manager => (None, None),
             Some(known) => (None, Some(workers.admit(known.node)?)),
         };
@@ -270,11 +304,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn who_calls_again_and_again_is_cut_off_and_has_to_wait() {
+        let strangers = Strangers::default();
+        let [greedy, honest] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 1)));
+        let mut connections = 0;
+        while let Some(mut stranger) = strangers.admit(greedy) {
+            assert_eq!((0..100).filter(|_| strangers.may_call(greedy)).count(), STRANGERS_CALLS);
+            assert!(stranger.until.as_mut().await.is_ok());
+            connections += 1;
+            assert!(connections < 100);
+        }
+        let _joins = strangers.admit(honest).unwrap();
+        assert!(strangers.may_call(honest));
+    }
+
+    #[tokio::test]
     async fn who_holds_all_places_loses_one_to_who_comes_from_elsewhere() {
         let strangers = Strangers::default();
-        let [greedy, honest] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
-        let mut held: Vec<Stranger> = (0..STRANGERS).map(|_| strangers.admit(greedy)).collect();
-        let mut newcomer = strangers.admit(honest);
+        let [greedy, honest] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 1)));
+        let mut held: Vec<Stranger> =
+            (0..STRANGERS).map(|_| strangers.admit(greedy).unwrap()).collect();
+        let mut newcomer = strangers.admit(honest).unwrap();
         assert!(held[0].until.as_mut().await.is_ok(), "given up, and not for its time");
         let soon = Duration::from_millis(10);
         for stays in [&mut held[1], &mut newcomer] {
@@ -282,7 +332,8 @@ mod tests {
         }
         // Who has gone needs no place.
         held.truncate(2);
-        let _more: Vec<Stranger> = (3..STRANGERS).map(|_| strangers.admit(greedy)).collect();
+        let _more: Vec<Stranger> =
+            (3..STRANGERS).map(|_| strangers.admit(greedy).unwrap()).collect();
         assert!(tokio::time::timeout(soon, held[1].until.as_mut()).await.is_err());
     }
 }

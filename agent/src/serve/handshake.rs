@@ -28,13 +28,14 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 pub(super) fn connections(
     listener: TcpListener,
     credentials: Credentials,
+    strangers: Strangers,
 ) -> ReceiverStream<io::Result<Connection>> {
     let (accepted, stream) = mpsc::channel(BACKLOG);
     tokio::spawn(async move {
         let mut certificates = credentials.watch();
         let mut acceptor = acceptor(&credentials.current());
         let mut under_way = Places::new(MOST);
-        let (strangers, workers) = (Strangers::default(), Workers::default());
+        let workers = Workers::default();
         loop {
             let connection = tokio::select! {
                 connection = listener.accept() => connection,
@@ -45,9 +46,7 @@ pub(super) fn connections(
                 () = accepted.closed() => return,
             };
             let (connection, sender, acceptor) = match (connection, &acceptor) {
-                (Ok((connection, from)), Some(acceptor)) => {
-                    (connection, from.ip(), acceptor.clone())
-                }
+                (Ok((connection, from)), Some(acceptor)) => (connection, from, acceptor.clone()),
                 (Ok(_), None) => continue,
                 (Err(error), _) => {
                     tracing::warn!(%error, "a connection is not accepted");
@@ -71,7 +70,7 @@ pub(super) fn connections(
                 }
             });
             under_way.forget(AbortHandle::is_finished);
-            if let Some(given_up) = under_way.add(sender, shake.abort_handle()) {
+            if let Some(given_up) = under_way.add(sender.ip(), shake.abort_handle()) {
                 given_up.abort();
             }
         }

@@ -34,7 +34,7 @@ impl<T> Places<T> {
 }
 
 /// A host has all addresses of a /64 of IPv6 to itself, if it wants (RFC 4862, section 5.5).
-fn host(address: IpAddr) -> IpAddr {
+pub(super) fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,

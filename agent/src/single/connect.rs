@@ -50,7 +50,7 @@ impl Singles {
         rewired
     }
 
-    /// Takes it off a network, at once when it runs. Where the managers can't be told it is cut off all the same, and this
+    /// Takes it off a network, at once when it runs. Where the managers get lost meanwhile it is cut off all the same, and this
     /// is to be asked again.
     pub(crate) async fn disconnect(
         &self,
@@ -87,6 +87,10 @@ impl Singles {
         after.networks = held.map(|(_, held)| held).collect();
         config.networks = all;
         after.config = Some(config);
+        // Nothing changes while no manager is there to hear of it.
+        if let Err(error @ SingleError::Failed(_)) = self.place(&record).await {
+            return Err(error);
+        }
         after.networks = self.leave_others(single, &after).await?;
         self.change(single, |record| move_to(record, &after));
         // It is off the network, whatever becomes of this.

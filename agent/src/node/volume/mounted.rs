@@ -142,13 +142,13 @@ pub(super) fn detach(files: &Path) -> io::Result<()> {
     let (tell, told) = mpsc::channel();
     let path = files.to_owned();
     let unmount = move || {
-        // Any login can keep it mounted, by a container's /proc/PID/mountinfo; and a disk may go to another node.
-        if is_on_device(&path) {
-            let _ = fs::File::open(&path).map(rustix::fs::syncfs);
-        }
+        let disk = is_on_device(&path).then(|| fs::File::open(&path).ok()).flatten();
         let flags = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
+        let unmounted = umount2(&path, flags);
+        // Any login can keep it mounted, by a container's /proc/PID/mountinfo; and a disk may go to another node.
+        let _ = disk.map(rustix::fs::syncfs);
         // Nobody listens any more when it has taken long.
-        let _ = tell.send(umount2(&path, flags));
+        let _ = tell.send(unmounted);
     };
     thread::Builder::new().name("unmount".to_owned()).spawn(unmount)?;
     match told.recv_timeout(PATIENCE) {
