@@ -87,7 +87,8 @@ set -- $(cat /tests/wanted)
 if [ $# = 0 ]; then
     # What is another with cgroup v2, or with AppArmor, which the host may lack. The rest has been tried on the host.
     runtime a_container_is_alone a_lease privileges apparmor:: limits_hold exec_runs_inside a_new_agent a_killed_shim \
-        a_failed_create paused groups:: a_shim_that_hangs an_exec_holds_nothing what_can_be_opened no_device_opens covers_outlive
+        a_failed_create paused groups:: a_shim_that_hangs an_exec_holds_nothing what_can_be_opened no_device_opens covers_outlive \
+        what_tells_of_the_host
     # An older kernel than the host's has to take the program in eBPF, and to mean the same by it.
     /tests/network no_checksum_is_put || stop "the network's test failed"
     say "runtime: $(cut -d' ' -f1 /proc/uptime) s"

@@ -5,7 +5,7 @@ mod abi;
 mod bpf;
 mod compile;
 mod condition;
-mod interfaces;
+mod guard;
 mod profile;
 mod width;
 
@@ -66,10 +66,9 @@ impl Program {
 /// with or without one.
 pub(crate) fn default_program(capabilities: u64) -> Result<Option<Program>, RuntimeError> {
     let mut program = program(DEFAULT, capabilities)?;
-    // With `SYS_ADMIN` it can make namespaces of its own.
-    let administers = CapabilitySet::NET_ADMIN | CapabilitySet::SYS_ADMIN;
-    if let Some(program) = program.as_mut().filter(|_| capabilities & administers.bits() == 0) {
-        let guard = interfaces::guard(Abi::NATIVE.family());
+    if let Some(program) = &mut program {
+        let guard =
+            guard::guard(Abi::NATIVE.family(), CapabilitySet::from_bits_retain(capabilities));
         program.code.splice(..0, guard.iter().map(|one| (one.code, one.jt, one.jf, one.k)));
     }
     Ok(program)

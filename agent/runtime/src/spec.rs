@@ -1,5 +1,7 @@
 //! OCI runtime specs with the defaults that Docker users know: mounts, devices, hidden paths.
 
+mod pci;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -254,7 +256,8 @@ fn masked() -> Vec<String> {
     let mut counts: Vec<String> =
         counts.filter_map(|path| path.to_str().map(str::to_owned)).collect();
     counts.sort();
-    MASKED.into_iter().chain(ALSO_MASKED).map(str::to_owned).chain(counts).collect()
+    let all = MASKED.into_iter().chain(ALSO_MASKED).map(str::to_owned);
+    all.chain(counts).chain(pci::insides()).collect()
 }
 
 /// What is write-protected on this host: all of procfs that is no process's. The kernel has each of those files once,

@@ -354,3 +354,18 @@ fn no_interface_is_changed_by_who_administers_none() {
         }
     }
 }
+
+#[test]
+fn no_lease_is_taken_without_the_right_to() {
+    const LEASE: u64 = 1 << 28;
+    for (capabilities, answer) in [(0, errno(libc::EPERM)), (LEASE, ALLOW)] {
+        let program = default_program(capabilities).unwrap().unwrap();
+        for abi in Abi::NATIVE.family() {
+            for number in ["fcntl", "fcntl64"].into_iter().filter_map(|name| abi.number(name)) {
+                let call =
+                    |command: i32| run(&program, *abi, number, [3, command as u64, 0, 0, 0, 0]);
+                assert_eq!((call(libc::F_SETLEASE), call(libc::F_SETLK)), (answer, ALLOW));
+            }
+        }
+    }
+}

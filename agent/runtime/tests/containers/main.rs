@@ -373,6 +373,7 @@ fn what_tells_of_the_host_is_hidden(fixture: &Fixture) {
         "/proc/slabinfo",
         "/proc/timer_list",
         "/proc/vmallocinfo",
+        "/sys/class/zram-control",
         "/sys/devices/virtual/powercap",
         "/sys/devices/system/cpu/cpu0/thermal_throttle",
         "/sys/firmware",
@@ -384,6 +385,8 @@ fn what_tells_of_the_host_is_hidden(fixture: &Fixture) {
     let (_, output) = fixture.sh(&line, |_| {});
     let files: Vec<&str> = output.lines().filter(|line| !kept.contains(line)).collect();
     assert!(files.is_empty(), "{output}");
+    let (_, output) = fixture.sh("find /sys/devices -type f -name 'resource[0-9]'", |_| {});
+    assert_eq!(output, "", "the memory of devices");
 }
 
 fn limits_hold(fixture: &Fixture) {

@@ -1,0 +1,70 @@
+//! What is refused before the default profile is asked: requests that the kernel grants to the owner of something, where a
+//! container's root is the owner of what is not his.
+
+use rustix::thread::CapabilitySet;
+
+use super::abi::Abi;
+use super::bpf::{JUMP_EQ, LOAD, RETURN, jump, op};
+use super::compile::{OFFSET_ARCH, OFFSET_NR, errno};
+use crate::sys::Filter;
+
+/// The lower half of the second argument, which is all that the kernel reads.
+const OFFSET_REQUEST: u32 = 24;
+
+/// `F_SETLEASE`: whoever opens the file waits then, for 45 s each time. Older kernels (6.1) grant that on the files of a
+/// container's cgroups, by which it is killed, and on those of the namespaces that it shares with the host.
+const LEASES: [u32; 1] = [1024];
+
+/// What changes network interfaces, of linux/sockios.h. A socket that a server accepts is of its client's network namespace.
+/// Where a user namespace owns that, so does everybody outside who has the number of its maker (user_namespaces(7)), and a
+/// container's root can take any number. For its own interfaces the kernel gives the same answer.
+const INTERFACES: [u32; 20] = [
+    0x8914, // SIOCSIFFLAGS
+    0x8922, // SIOCSIFMTU
+    0x8923, // SIOCSIFNAME
+    0x8924, // SIOCSIFHWADDR
+    0x8931, // SIOCADDMULTI
+    0x8932, // SIOCDELMULTI
+    0x8937, // SIOCSIFHWBROADCAST
+    0x8940, // SIOCGIFBR, which makes bridges too
+    0x8941, // SIOCSIFBR
+    0x8943, // SIOCSIFTXQLEN
+    0x894c, // SIOCGSKNS
+    0x8982, // SIOCGIFVLAN, which makes VLANs too
+    0x8983, // SIOCSIFVLAN
+    0x8990, // SIOCBONDENSLAVE
+    0x8991, // SIOCBONDRELEASE
+    0x89a0, // SIOCBRADDBR
+    0x89a1, // SIOCBRDELBR
+    0x89a2, // SIOCBRADDIF
+    0x89a3, // SIOCBRDELIF
+    0x89b0, // SIOCSHWTSTAMP
+];
+
+/// Instructions that refuse, or go on with what follows them, for a container with those capabilities.
+pub(super) fn guard(abis: &[Abi], capabilities: CapabilitySet) -> Vec<Filter> {
+    // With `SYS_ADMIN` it can make namespaces of its own.
+    let administers = CapabilitySet::NET_ADMIN | CapabilitySet::SYS_ADMIN;
+    let rules: [(&str, &[u32], CapabilitySet); 3] = [
+        ("ioctl", &INTERFACES, administers),
+        ("fcntl", &LEASES, CapabilitySet::LEASE),
+        ("fcntl64", &LEASES, CapabilitySet::LEASE),
+    ];
+    let rules = rules.into_iter().filter(|(.., unless)| !capabilities.intersects(*unless));
+    let of_all = rules.flat_map(|(name, requests, _)| {
+        abis.iter().filter_map(move |abi| Some(refuse(*abi, abi.number(name)?, requests)))
+    });
+    of_all.flatten().collect()
+}
+
+/// A call whose second argument is one of the requests.
+fn refuse(abi: Abi, call: u32, requests: &[u32]) -> Vec<Filter> {
+    let count = requests.len() as u8;
+    let mut code = vec![op(LOAD, OFFSET_ARCH), jump(JUMP_EQ, abi.audit(), 0, count + 4)];
+    code.extend([op(LOAD, OFFSET_NR), jump(JUMP_EQ, call, 0, count + 2), op(LOAD, OFFSET_REQUEST)]);
+    for (request, after) in requests.iter().zip((0..count).rev()) {
+        code.push(jump(JUMP_EQ, *request, after, u8::from(after == 0)));
+    }
+    code.push(op(RETURN, errno(libc::EPERM as u16)));
+    code
+}
