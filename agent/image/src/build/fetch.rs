@@ -15,6 +15,7 @@ use futures_util::TryStreamExt as _;
 use percent_encoding::percent_decode_str;
 use reqwest::{Response, Url};
 use rustix::fs::ResolveFlags;
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use shoal_files::Folder;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
@@ -28,7 +29,7 @@ use super::stop::Stop;
 use super::workshop::{GROUP, NOBODY, Workshop};
 use crate::digest::{Digest, Hasher};
 use crate::error::{ImageError, is_full};
-use crate::layer::Room;
+use crate::layer::{Room, has_room};
 use crate::registry::{Reach, address};
 use crate::remove::remove_tree;
 use crate::store::Inner;
@@ -39,6 +40,9 @@ const DOWNLOADED: u32 = 0o600;
 const PIECE: usize = 256 << 10;
 /// Of what git says: its server has a part in that, and may go on without end.
 const MOST_SAID: u64 = 64 << 10;
+/// Bytes of each of its processes.
+const GITS_MEMORY: u64 = 2 << 30;
+const LOOK_AT_DISK: Duration = Duration::from_millis(100);
 const UNNAMED: &str = "__unnamed__";
 /// What a context's address says that is no archive.
 const DOCKERFILE: &str = "Dockerfile";
@@ -349,11 +353,19 @@ impl Git {
             io::ErrorKind::NotFound => io::Error::other("this host has no git; install it"),
             _ => error,
         })?;
-        let said = match git.stderr.take() {
-            Some(stderr) => beginning(stderr).await?,
-            None => Vec::new(),
+        git.id().into_iter().for_each(confine);
+        let ended = async {
+            let said = match git.stderr.take() {
+                Some(stderr) => beginning(stderr).await?,
+                None => Vec::new(),
+            };
+            io::Result::Ok((git.wait().await?, said))
         };
-        match git.wait().await?.success() {
+        let (status, said) = tokio::select! {
+            ended = ended => ended?,
+            full = until_full(self.workshop.path()) => return Err(full),
+        };
+        match status.success() {
             true => Ok(()),
             false => Err(io::Error::other(match self.gate.refused() {
                 Some(why) => excerpt(&why),
@@ -369,6 +381,28 @@ impl Git {
                 self.run(&[args, further].concat()).await
             }
             ran => ran,
+        }
+    }
+}
+
+/// A few trees that name each other mean millions of files. Git has a bound, and is the first to go when the host has no
+/// memory left, not the last as the agent is. It may have ended already.
+fn confine(git: u32) {
+    let most = Rlimit { current: Some(GITS_MEMORY), maximum: Some(GITS_MEMORY) };
+    if let Some(pid) = Pid::from_raw(git.cast_signed()) {
+        let _ = prlimit(Some(pid), Resource::Data, most);
+    }
+    let _ = fs::write(format!("/proc/{git}/oom_score_adj"), "1000");
+}
+
+/// Returns when a folder's disk has no more than what is to stay free.
+async fn until_full(folder: &Path) -> io::Error {
+    loop {
+        tokio::time::sleep(LOOK_AT_DISK).await;
+        if rustix::fs::statvfs(folder).is_ok_and(|disk| !has_room(&disk)) {
+            let why =
+                format!("no space left for the repository in {}", std::env::temp_dir().display());
+            return io::Error::other(why);
         }
     }
 }

@@ -181,6 +181,7 @@ impl Plan {
             }
         }
         for folder in missing.into_iter().rev() {
+            self.stop.check().map_err(|_| CopyError::Stopped)?;
             let place = self.beneath(&folder)?;
             let item = match place.found {
                 None => made.clone(),

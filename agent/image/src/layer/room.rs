@@ -86,7 +86,7 @@ fn reserve(disk: &StatVfs) -> u64 {
     (disk.f_blocks.saturating_mul(disk.f_frsize) / PART).min(BYTES)
 }
 
-fn has_room(disk: &StatVfs) -> bool {
+pub(crate) fn has_room(disk: &StatVfs) -> bool {
     let reserve = reserve(disk);
     // File systems that make inodes as they need them tell of none.
     disk.f_bavail.saturating_mul(disk.f_frsize) >= reserve

@@ -26,6 +26,9 @@ impl<R: BufRead> Read for XzReader<R> {
                     format!("the xz data wants more than {} MiB of memory", MOST_MEMORY >> 20)
                 }
                 Some(inner) => format!("the xz data is damaged: {inner}"),
+                None if error.kind() == ErrorKind::UnexpectedEof => {
+                    return io::Error::new(error.kind(), "the xz data ends too early");
+                }
                 None => return error,
             };
             io::Error::new(ErrorKind::InvalidData, why)
