@@ -45,7 +45,6 @@ mod result;
 mod run;
 mod solver;
 mod stage;
-mod stop;
 #[cfg(test)]
 mod tests;
 mod tidy;
@@ -77,11 +76,11 @@ pub(crate) use hashes::Hashes;
 pub(crate) use twins::Twins;
 pub(crate) use workshop::clear_all as clear_workshops;
 
+use crate::stop::Stop;
 use context::Opened;
 use report::Report;
 use result::Finished;
 use solver::Solver;
-use stop::Stop;
 
 use self::aside::aside;
 use crate::error::ImageError;

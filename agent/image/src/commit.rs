@@ -18,6 +18,7 @@ use crate::intake::IntakeError;
 use crate::layer::{Bound, Feed, PackError, Unpacked, pack_as};
 use crate::manifest::ManifestError;
 use crate::reference::Reference;
+use crate::stop::Stop;
 use crate::store::{ImageStore, Inner, Lease};
 
 const PIECE: usize = 256 << 10;
@@ -129,7 +130,7 @@ fn pack_layer(
     let (feed, source) = mpsc::channel(PIECES);
     let (packed, received) = std::thread::scope(|scope| {
         let packing = scope.spawn(|| compress(upper, left_out, feed, is_wanted));
-        let received = import_layer(store, source);
+        let received = import_layer(store, source, Stop::default());
         (packing.join(), received)
     });
     match (packed, received) {

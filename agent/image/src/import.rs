@@ -18,6 +18,7 @@ use crate::intake::{IntakeError, pump, receive};
 use crate::layer::{Expected, Feed, Foreign, LayerError, PEEK, Unpacked, decompress};
 use crate::load::Incoming;
 use crate::reference::Reference;
+use crate::stop::Stop;
 use crate::store::{ImageStore, Inner, Lease};
 
 const PIECE: usize = 256 << 10;
@@ -139,7 +140,9 @@ impl ImageStore {
             Some(_) => import_plain,
         };
         let (feed, source) = mpsc::channel(PIECES);
-        let unpacking = self.inner.spawn(move |store| take(store, source));
+        let stop = Stop::default();
+        let _waiting = stop.when_dropped();
+        let unpacking = self.inner.spawn(move |store| take(store, source, stop));
         let read = send((&start[..]).chain(reader), &feed).await;
         drop(feed);
         let unpacked = unpacking
@@ -188,8 +191,9 @@ pub(crate) async fn send(
 pub(crate) fn import_layer(
     store: &Arc<Inner>,
     source: mpsc::Receiver<Feed>,
+    stop: Stop,
 ) -> Result<(Unpacked, Lease), IntakeError> {
-    let received = receive(&store.content, source, Expected::default())?;
+    let received = receive(&store.content, source, Expected { stop, ..Expected::default() })?;
     let (blob, diff_id) = (received.layer.blob.clone(), received.layer.diff_id.clone());
     let lease = Lease::new(store, vec![blob, diff_id]);
     Ok((received.keep(&store.content)?, lease))
@@ -199,6 +203,7 @@ pub(crate) fn import_layer(
 fn import_plain(
     store: &Arc<Inner>,
     source: mpsc::Receiver<Feed>,
+    stop: Stop,
 ) -> Result<(Unpacked, Lease), IntakeError> {
     let (feed, plain) = mpsc::channel(PIECES);
     std::thread::scope(|scope| {
@@ -206,7 +211,7 @@ fn import_plain(
             let plain = decompress(Incoming::new(source))?;
             pump(plain, &feed).map_err(|error| LayerError::Packed(error.into()))
         });
-        let imported = import_layer(store, plain);
+        let imported = import_layer(store, plain, stop);
         match decoding.join() {
             Ok(Err(error)) => Err(IntakeError::Content(error)),
             _ => imported,

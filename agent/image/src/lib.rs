@@ -69,6 +69,7 @@ mod save;
 mod serve;
 mod shelf;
 mod signature;
+mod stop;
 mod store;
 mod supply;
 mod verify;

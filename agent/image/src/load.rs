@@ -26,6 +26,7 @@ use crate::layer::{Archive, Expected, Feed, Kind, LayerError, Room, TarError, cl
 use crate::manifest::{self, Document, MAX_DOCUMENT, Manifest, ManifestError};
 use crate::reference::Reference;
 use crate::save::{FULL_NAME, REF_NAME};
+use crate::stop::Stop;
 use crate::store::{ImageStore, Inner, Lease, Staging};
 use shoal_files::excerpt::{excerpt, excerpt_of};
 
@@ -37,7 +38,7 @@ const MAX_FILES: usize = 200_000;
 const MAX_NAMES: usize = 16 << 20;
 /// Bytes of their manifests and configurations, as often as they are named: all are read before the first image is kept.
 const MAX_DOCUMENTS: usize = 64 << 20;
-/// Its images: keeping one takes the longer the more there are, and goes on when the client has gone.
+/// Its images: keeping one takes the longer the more there are.
 const MAX_IMAGES: usize = 2000;
 /// Links from one file to another that are followed.
 const MAX_LINKS: usize = 8;
@@ -100,7 +101,9 @@ impl ImageStore {
         reader: impl AsyncRead + Unpin + Send,
     ) -> Result<Vec<Loaded>, ImageError> {
         let (feed, source) = mpsc::channel(PIECES);
-        let loading = self.inner.spawn(move |store| load(store, source));
+        let stop = Stop::default();
+        let _waiting = stop.when_dropped();
+        let loading = self.inner.spawn(move |store| load(store, source, stop));
         let read = send(reader, &feed).await;
         drop(feed);
         let loaded = loading.await;
@@ -109,13 +112,20 @@ impl ImageStore {
     }
 }
 
-fn load(store: &Arc<Inner>, source: mpsc::Receiver<Feed>) -> Result<Vec<Loaded>, ImageError> {
-    let files = Files::take(store, Incoming::new(source))?;
+fn load(
+    store: &Arc<Inner>,
+    source: mpsc::Receiver<Feed>,
+    stop: Stop,
+) -> Result<Vec<Loaded>, ImageError> {
+    let files = Files::take(store, Incoming::new(source), stop)?;
     let images = files.images()?;
     if images.len() > MAX_IMAGES {
         return Err(LoadError::TooManyImages.into());
     }
-    let keep = |image: Packed| image.keep(store, &files);
+    let keep = |image: Packed| {
+        files.stop.check().map_err(|_| ImageError::Interrupted("to load".to_owned()))?;
+        image.keep(store, &files)
+    };
     images.into_iter().map(keep).collect()
 }
 
@@ -171,14 +181,16 @@ struct Files {
     places: BTreeMap<Vec<u8>, Place>,
     /// Bytes of documents that were read.
     read: Cell<usize>,
+    stop: Stop,
 }
 
 impl Files {
-    fn take(store: &Inner, source: Incoming) -> Result<Self, ImageError> {
+    fn take(store: &Inner, source: Incoming, stop: Stop) -> Result<Self, ImageError> {
         let staging = store.content.staging()?;
-        let mut files = Self { staging, places: BTreeMap::new(), read: Cell::new(0) };
+        let mut files =
+            Self { staging, places: BTreeMap::new(), read: Cell::new(0), stop: stop.clone() };
         let plain = decompress(source).map_err(LoadError::from)?;
-        let mut archive = Archive::new(BufReader::with_capacity(PIECE, plain));
+        let mut archive = Archive::new(BufReader::with_capacity(PIECE, stop.around(plain)));
         let (mut room, mut names) = (Room::new(), 0);
         // One that is there twice counts as it is the last time.
         let mut numbers = 0..MAX_FILES as u64;
@@ -358,7 +370,12 @@ impl Packed {
         for ((path, blob), diff_id) in self.layers.drain(..).zip(diff_ids) {
             if store.content.layer_blob(&diff_id).is_none() {
                 let file = files.find(&path).ok_or_else(|| LoadError::Missing(excerpt(&path)))?;
-                keep_layer(store, &path, &file, Expected { blob, diff_id: Some(diff_id) })?;
+                keep_layer(
+                    store,
+                    &path,
+                    &file,
+                    Expected { blob, diff_id: Some(diff_id), stop: files.stop.clone() },
+                )?;
             }
         }
         let mut names = self.names;

@@ -77,6 +77,7 @@ impl Inner {
         let expected = Expected {
             blob: Some((blob.digest.clone(), blob.size)),
             diff_id: Some(diff_id.clone()),
+            ..Expected::default()
         };
         let again = match receive_file(
             &self.content,

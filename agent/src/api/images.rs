@@ -251,8 +251,11 @@ impl Images for ImagesApi {
             Some(Part::Archive(part)) => Ok(part),
             _ => Err(Status::invalid_argument("an import has one header, and then its archive")),
         });
-        let archive = Given::new(caller, process, parts).await?;
-        let image = self.images.import(archive, options).await.map_err(|error| refused(&error))?;
+        let archive = Given::new(caller.clone(), process, parts).await?;
+        let image = tokio::select! {
+            image = self.images.import(archive, options) => image.map_err(|error| refused(&error))?,
+            () = caller.gone() => return Err(Status::cancelled("nobody waits for the image any more")),
+        };
         let name = image.tags.first().map_or("", |name| name);
         note(self.singles.history(), "import", image.id.as_str(), name);
         Ok(Response::new(v1::ImportImageResponse { image: Some(summary(&image)) }))

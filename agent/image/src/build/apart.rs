@@ -21,10 +21,10 @@ use rustix::io::Errno;
 use rustix::mount::{FsOpenFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsopen};
 use shoal_files::{Folder, is_packed_whole};
 
-use super::stop::Stop;
 use crate::error::{ImageError, is_full};
 use crate::layer::{Archive, Bound, LayerError, extract_layer, pack_as};
 use crate::remove::remove_tree;
+use crate::stop::Stop;
 use crate::store::{Inner, Snapshot, Staging};
 
 /// Bytes on their way from one folder to the other.

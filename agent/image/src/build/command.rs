@@ -20,11 +20,11 @@ use super::report::Step;
 use super::run::{Command, CommandMount, Keep, MountSource, NetworkMode, Written};
 use super::solver::Given;
 use super::stage::Work;
-use super::stop::Stop;
 use super::tidy::{date, tidy};
 use super::twins::Twin;
 use crate::digest::{Algorithm, Digest, Hasher};
 use crate::error::ImageError;
+use crate::stop::Stop;
 use crate::store::{Fill, Held, Inner, Like, Sharing};
 
 /// Pieces of output that wait for whoever reads them.

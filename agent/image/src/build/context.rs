@@ -17,13 +17,13 @@ use super::fetch;
 use super::listed::{self, Listed};
 use super::plan::Origin;
 use super::report::Report;
-use super::stop::Stop;
 use super::tree::Tree;
 use crate::error::{ImageError, is_full};
 use crate::import::send;
 use crate::layer::{Archive, LayerError, decompress, extract_files};
 use crate::load::Incoming;
 use crate::registry::Reach;
+use crate::stop::Stop;
 use crate::store::{Inner, Staging};
 
 const PIECE: usize = 256 << 10;

@@ -9,8 +9,8 @@ use shoal_files::kind;
 use super::error::CopyError;
 use super::filter::{Filter, Verdict};
 use super::plan::{Content, Item, Manner, Origin, Plan, modified};
-use super::stop::Stop;
 use super::tree::{Dir, Found, Place, Tree, fits};
+use crate::stop::Stop;
 
 /// A folder that is being copied.
 struct Level {

@@ -25,13 +25,13 @@ use super::arguments::is_true;
 use super::context::{Opened, extract, receive, staged};
 use super::gate::Gate;
 use super::put::archive;
-use super::stop::Stop;
 use super::workshop::{GROUP, NOBODY, Workshop};
 use crate::digest::{Digest, Hasher};
 use crate::error::{ImageError, is_full};
 use crate::layer::{Room, has_room};
 use crate::registry::{Reach, address};
 use crate::remove::remove_tree;
+use crate::stop::Stop;
 use crate::store::Inner;
 use shoal_files::excerpt::excerpt;
 

@@ -19,7 +19,7 @@ use rustix::fs::{Stat, fstat};
 use sha2::{Digest as _, Sha256};
 use shoal_files::{Attributes, Folder, has_holes, next_data, tells_changes};
 
-use super::stop::Stop;
+use crate::stop::Stop;
 
 /// Files of each of two generations: some 30 MB together.
 const MOST: usize = 200_000;

@@ -14,10 +14,10 @@ use super::files::{Files, Layer};
 use super::owner;
 use super::plan::Plan;
 use super::put::Put;
-use super::stop::Stop;
 use super::twins::{OwnTwins, wait};
 use super::write::Older;
 use crate::digest::Digest;
+use crate::stop::Stop;
 use crate::store::{Inner, Made};
 
 /// Files that a layer has by a further name.

@@ -18,8 +18,8 @@ use shoal_files::{Memory, kind};
 use super::chmod::Chmod;
 use super::error::CopyError;
 use super::hashes::{Identity, Sum};
-use super::stop::Stop;
 use super::tree::{Dir, Found, Place, Tree};
+use crate::stop::Stop;
 
 /// Bytes that a plan may take: that of some two million files.
 const ROOM: usize = 1 << 30;

@@ -1,7 +1,7 @@
 //! COPY and ADD: from what an instruction says to the plan of its layer.
 
 use std::fs::File;
-use std::io::{BufReader, Seek};
+use std::io::{BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,13 +15,16 @@ use super::error::CopyError;
 use super::filter::{Filter, Verdict};
 use super::find::{Source, find, is_pattern};
 use super::plan::{Manner, Origin, Plan};
-use super::stop::Stop;
 use super::tree::{Found, Tree};
 use crate::layer::{Archive, decompress};
+use crate::stop::Stop;
 use crate::store::Inner;
 
 /// Bytes of the paths that one source names: those of half a million files. Links can lead to the same ones again and again.
 const ROOM: usize = 128 << 20;
+
+/// Bytes within which an archive has its first entry.
+const BEGINNING: u64 = 16 << 20;
 
 /// Something to copy.
 #[derive(Clone)]
@@ -193,7 +196,9 @@ pub(super) fn archive(tree: &Tree, layer: usize, path: &Path) -> Result<Option<F
     let io = |error| CopyError::at(path)(error);
     let Some(mut file) = tree.file(layer, path).map_err(io)? else { return Ok(None) };
     let is_one = match decompress(&file) {
-        Ok(plain) => matches!(Archive::new(BufReader::new(plain)).next(), Ok(Some(_))),
+        Ok(plain) => {
+            matches!(Archive::new(BufReader::new(plain.take(BEGINNING))).next(), Ok(Some(_)))
+        }
         Err(_) => false,
     };
     file.rewind().map_err(io)?;

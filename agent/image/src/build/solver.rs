@@ -20,7 +20,6 @@ use super::files::Files;
 use super::report::Report;
 use super::run::Runner;
 use super::stage::Work;
-use super::stop::Stop;
 use super::twins::OwnTwins;
 use crate::assemble::configuration_for;
 use crate::digest::Digest;
@@ -28,6 +27,7 @@ use crate::error::ImageError;
 use crate::manifest;
 use crate::reference::Reference;
 use crate::registry::{Logins, Reach};
+use crate::stop::Stop;
 use crate::store::{ImageStore, Inner};
 
 /// The image that has nothing, as Dockerfiles know it.

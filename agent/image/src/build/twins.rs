@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::lay::Done;
-use super::stop::{Stop, Stopped};
 use crate::digest::Digest;
+use crate::stop::{Stop, Stopped};
 
 /// Between two looks of a thread.
 const PAUSE: Duration = Duration::from_millis(5);

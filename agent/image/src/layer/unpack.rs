@@ -22,6 +22,7 @@ use super::decode::{Compression, PEEK};
 use super::extract::{ExtractError, extract};
 use super::feed::{Feed, FeedReader};
 use crate::digest::{Digest, Hasher};
+use crate::stop::Stop;
 use shoal_files::archive::{Archive, TarError};
 
 const BLOCK: usize = 256 << 10;
@@ -41,6 +42,8 @@ pub(crate) struct Expected {
     pub(crate) blob: Option<(Digest, u64)>,
     /// Digest of the bytes behind the compression.
     pub(crate) diff_id: Option<Digest>,
+    /// When nobody wants it any more. The feed can't say so once it is whole, and a few kilobytes can be hours of work.
+    pub(crate) stop: Stop,
 }
 
 /// What a layer turned out to be.
@@ -70,14 +73,15 @@ pub(crate) fn unpack(
     // them, and who has sent them is to be found out.
     let disk_failed = AtomicBool::new(false);
     let has_digest = expected.blob.is_some();
-    let is_given_up = || !has_digest && disk_failed.load(Ordering::Acquire);
+    let is_given_up =
+        || !has_digest && disk_failed.load(Ordering::Acquire) || expected.stop.check().is_err();
     let (decoded, extracted) = std::thread::scope(|scope| {
         let reader = FeedReader::new(scope, feed, blob, expected.blob);
         let decoder = scope.spawn(|| {
             let (full, free) = (full, free);
             decode(reader, &full, &free, is_given_up)
         });
-        let blocks = BlockReader::new(blocks, used, diff_id.as_ref());
+        let blocks = BlockReader::new(blocks, used, diff_id.as_ref(), expected.stop.clone());
         let extracted = untar(blocks, root, &disk_failed);
         (decoder.join().unwrap_or(Err(LayerError::Stopped)), extracted)
     });
@@ -202,17 +206,33 @@ struct BlockReader {
     position: usize,
     length: usize,
     ended: bool,
+    stop: Stop,
 }
 
 impl BlockReader {
-    fn new(blocks: Receiver<Block>, used: Sender<Vec<u8>>, diff_id: Option<&Digest>) -> Self {
+    fn new(
+        blocks: Receiver<Block>,
+        used: Sender<Vec<u8>>,
+        diff_id: Option<&Digest>,
+        stop: Stop,
+    ) -> Self {
         let hasher = Hasher::for_digest(diff_id);
-        Self { blocks, used, hasher, current: Vec::new(), position: 0, length: 0, ended: false }
+        Self {
+            blocks,
+            used,
+            hasher,
+            current: Vec::new(),
+            position: 0,
+            length: 0,
+            ended: false,
+            stop,
+        }
     }
 }
 
 impl BufRead for BlockReader {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        self.stop.check().map_err(io::Error::other)?;
         if self.position == self.length && !self.ended {
             let used = std::mem::take(&mut self.current);
             (self.position, self.length) = (0, 0);

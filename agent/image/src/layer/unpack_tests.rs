@@ -60,7 +60,11 @@ fn run(
 }
 
 fn expected(blob: &[u8], tar: &[u8]) -> Expected {
-    Expected { blob: Some((Digest::of(blob), blob.len() as u64)), diff_id: Some(Digest::of(tar)) }
+    Expected {
+        blob: Some((Digest::of(blob), blob.len() as u64)),
+        diff_id: Some(Digest::of(tar)),
+        ..Expected::default()
+    }
 }
 
 #[test]
@@ -152,4 +156,13 @@ fn an_import_learns_what_it_is() {
     let unpacked = run(&blob, 100, true, Expected::default()).0.unwrap();
     assert_eq!((unpacked.blob, unpacked.blob_size), (Digest::of(&blob), blob.len() as u64));
     assert_eq!(unpacked.diff_id, Digest::of(&tar));
+}
+
+#[test]
+fn a_layer_that_has_come_whole_is_not_unpacked_for_nobody() {
+    let expected = Expected::default();
+    drop(expected.stop.when_dropped());
+    let (result, folder) = run(&archive(b"data"), 1 << 20, true, expected);
+    assert!(matches!(result, Err(LayerError::Stopped)), "{result:?}");
+    assert!(!folder.path().join("fs/file").exists());
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::task::JoinError;
 
 use crate::digest::Digest;
 use crate::error::ImageError;
@@ -72,8 +72,11 @@ async fn transfer(
     let (feed, source) = mpsc::channel(PIECES);
     // Its own lease: it may outlive the pull that began it by a moment, and then it cleans up.
     let lease = Lease::new(&store, vec![blob.digest.clone(), diff_id.clone()]);
-    let expected =
-        Expected { blob: Some((blob.digest.clone(), blob.size)), diff_id: Some(diff_id) };
+    let expected = Expected {
+        blob: Some((blob.digest.clone(), blob.size)),
+        diff_id: Some(diff_id),
+        ..Expected::default()
+    };
     let unpacking = unpack(&store, source, expected, lease);
     let downloaded = supply.blob(search.as_ref(), &blob, &feed, &counter).await;
     // Without an end, the other side gives up and cleans up.
@@ -111,7 +114,7 @@ async fn in_any_form(
         counter.rewind(0);
         let (feed, source) = mpsc::channel(PIECES);
         let lease = Lease::new(store, vec![diff_id.clone()]);
-        let expected = Expected { blob: None, diff_id: Some(diff_id.clone()) };
+        let expected = Expected { diff_id: Some(diff_id.clone()), ..Expected::default() };
         let unpacking = unpack(store, source, expected, lease);
         search.blob(size, &feed, counter).await;
         drop(feed);
@@ -128,19 +131,23 @@ async fn in_any_form(
     Ok(false)
 }
 
-/// Has a thread put what comes into the store. `lease`: of what is known of it before.
+/// Has a thread put what comes into the store, as long as somebody waits for that. `lease`: of what is known of it before.
 fn unpack(
     store: &Arc<Inner>,
     source: mpsc::Receiver<Feed>,
     expected: Expected,
     lease: Lease,
-) -> JoinHandle<Result<(), IntakeError>> {
-    let store = Arc::clone(store);
-    tokio::task::spawn_blocking(move || {
+) -> impl Future<Output = Result<Result<(), IntakeError>, JoinError>> + use<> {
+    let (store, waiting) = (Arc::clone(store), expected.stop.when_dropped());
+    let work = tokio::task::spawn_blocking(move || {
         let received = receive(&store.content, source, expected)?;
         let _leases = [lease, Lease::new(&store, vec![received.layer.blob.clone()])];
         let layer = received.keep(&store.content)?;
         store.content.wait_for_image(&layer.diff_id);
         Ok(())
-    })
+    });
+    async move {
+        let _waiting = waiting;
+        work.await
+    }
 }

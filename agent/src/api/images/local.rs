@@ -123,8 +123,11 @@ pub(super) async fn load(
     request: Request<Streaming<ArchivePart>>,
 ) -> Result<v1::LoadImagesResponse, Status> {
     let (caller, process) = (Caller::of(&request), process_of(&request));
-    let archive = Given::new(caller, process, request.into_inner()).await?;
-    let loaded = node.images.load(archive).await.map_err(|error| refused(&error))?;
+    let archive = Given::new(caller.clone(), process, request.into_inner()).await?;
+    let loaded = tokio::select! {
+        loaded = node.images.load(archive) => loaded.map_err(|error| refused(&error))?,
+        () = caller.gone() => return Err(Status::cancelled("nobody waits for the images any more")),
+    };
     let image =
         |one: shoal_image::Loaded| v1::LoadedImage { id: one.id.to_string(), names: one.names };
     Ok(v1::LoadImagesResponse { images: loaded.into_iter().map(image).collect() })

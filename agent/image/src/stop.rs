@@ -6,34 +6,34 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Clones are one.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Stop(Arc<AtomicBool>);
+pub(crate) struct Stop(Arc<AtomicBool>);
 
 /// The work is not wanted any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the build was stopped")]
-pub(super) struct Stopped;
+#[error("the work was stopped")]
+pub(crate) struct Stopped;
 
 /// Stops when it is dropped.
 #[derive(Debug)]
-pub(super) struct Waiting(Stop);
+pub(crate) struct Waiting(Stop);
 
 impl Stop {
-    pub(super) fn check(&self) -> Result<(), Stopped> {
+    pub(crate) fn check(&self) -> Result<(), Stopped> {
         if self.0.load(Ordering::Relaxed) { Err(Stopped) } else { Ok(()) }
     }
 
     /// Ends what comes from a reader as well: a small archive can hold zeros for hours.
-    pub(super) fn around<R: Read>(&self, reader: R) -> Stoppable<R> {
+    pub(crate) fn around<R: Read>(&self, reader: R) -> Stoppable<R> {
         Stoppable { reader, stop: self.clone() }
     }
 
-    pub(super) fn when_dropped(&self) -> Waiting {
+    pub(crate) fn when_dropped(&self) -> Waiting {
         Waiting(self.clone())
     }
 }
 
 /// See [`Stop::around`].
-pub(super) struct Stoppable<R> {
+pub(crate) struct Stoppable<R> {
     reader: R,
     stop: Stop,
 }
