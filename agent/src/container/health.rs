@@ -182,8 +182,18 @@ async fn ask(node: &Node, id: &str, check: &Check) -> Result<(i32, String), Stri
         max_output: MAX_OUTPUT,
         ..ExecRequest::default()
     };
-    let (runtime, id) = (node.runtime.clone(), id.to_owned());
-    let result = tokio::task::spawn_blocking(move || runtime.exec(&id, &request)).await;
+    let result = loop {
+        let (runtime, id, request) = (node.runtime.clone(), id.to_owned(), request.clone());
+        match tokio::task::spawn_blocking(move || runtime.exec(&id, &request)).await {
+            // That the agent has no descriptor to ask by says nothing of the container.
+            Ok(Err(shoal_runtime::RuntimeError::Shim { source, .. }))
+                if source.raw_os_error() == Some(nix::errno::Errno::EMFILE as i32) =>
+            {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            result => break result,
+        }
+    };
     match result {
         Ok(Ok(result)) if result.timed_out => Err(format!("no answer within {:?}", check.timeout)),
         Ok(Ok(result)) => {

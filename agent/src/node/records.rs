@@ -58,6 +58,8 @@ impl Records {
         [&self.spare, &self.dir].into_iter().find_map(|dir| match fs::read(dir.join(name)) {
             Ok(bytes) => Some(bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            // An agent that is out of descriptors hears of that first.
+            Err(_) if matches!(dir.join(name).try_exists(), Ok(false)) => None,
             Err(error) => {
                 tracing::error!(path = %dir.join(name).display(), %error, "a record can't be read");
                 Some(Vec::new())

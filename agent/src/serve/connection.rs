@@ -32,7 +32,7 @@ const STRANGERS: usize = 128;
 /// Whoever has shown no certificate is here to get one, which takes seconds.
 const STRANGERS_STAY: Duration = Duration::from_secs(30);
 /// What he sends for that is some thousand bytes; a server keeps all that it is sent until a request is whole.
-const STRANGERS_BYTES: usize = 256 << 10;
+const STRANGERS_BYTES: usize = 32 << 10;
 /// He needs one.
 const STRANGERS_CALLS: usize = 2;
 /// What a connection costs his host ([`shoal_core::rate`]), and one that he has made more calls by.

@@ -15,7 +15,6 @@ use futures_util::TryStreamExt as _;
 use percent_encoding::percent_decode_str;
 use reqwest::{Response, Url};
 use rustix::fs::ResolveFlags;
-use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use shoal_files::Folder;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
@@ -40,8 +39,10 @@ const DOWNLOADED: u32 = 0o600;
 const PIECE: usize = 256 << 10;
 /// Of what git says: its server has a part in that, and may go on without end.
 const MOST_SAID: u64 = 64 << 10;
-/// Bytes of each of its processes.
-const GITS_MEMORY: u64 = 2 << 30;
+/// With 2 GiB for each of its processes: a few trees that name each other mean millions of files.
+const GIT: &str = r#"ulimit -d 2097152 2>/dev/null
+command -v git >/dev/null && exec git "$@"
+echo "this host has no git; install it" >&2; exit 1"#;
 const LOOK_AT_DISK: Duration = Duration::from_millis(100);
 const UNNAMED: &str = "__unnamed__";
 /// What a context's address says that is no archive.
@@ -321,7 +322,8 @@ struct Git {
 
 impl Git {
     async fn run(&self, args: &[&str]) -> io::Result<()> {
-        let mut command = Command::new("git");
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", GIT, "git"]);
         command.args(["-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false"]);
         command.args(["-c", "protocol.allow=never"]);
         // Only the remote was looked at: parts that a repository has elsewhere come through the gate.
@@ -349,11 +351,9 @@ impl Git {
             command.uid(NOBODY).gid(GROUP);
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut git = command.kill_on_drop(true).spawn().map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => io::Error::other("this host has no git; install it"),
-            _ => error,
-        })?;
-        git.id().into_iter().for_each(confine);
+        let mut git = command.kill_on_drop(true).spawn()?;
+        // It is the first to go when the host has no memory left, not the last as the agent is. It may have ended already.
+        let _ = git.id().map(|pid| fs::write(format!("/proc/{pid}/oom_score_adj"), "1000"));
         let ended = async {
             let said = match git.stderr.take() {
                 Some(stderr) => beginning(stderr).await?,
@@ -383,16 +383,6 @@ impl Git {
             ran => ran,
         }
     }
-}
-
-/// A few trees that name each other mean millions of files. Git has a bound, and is the first to go when the host has no
-/// memory left, not the last as the agent is. It may have ended already.
-fn confine(git: u32) {
-    let most = Rlimit { current: Some(GITS_MEMORY), maximum: Some(GITS_MEMORY) };
-    if let Some(pid) = Pid::from_raw(git.cast_signed()) {
-        let _ = prlimit(Some(pid), Resource::Data, most);
-    }
-    let _ = fs::write(format!("/proc/{git}/oom_score_adj"), "1000");
 }
 
 /// Returns when a folder's disk has no more than what is to stay free.

@@ -2,15 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::tree::Tree;
 use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::manifest::MAX_LAYERS;
 use crate::store::{Inner, Lease};
+
+/// Layers of all builds that are hashed at a time. A copy of holes is made at once, and takes minutes to hash.
+static HASHING: LazyLock<Semaphore> = LazyLock::new(|| {
+    Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from).max(2))
+});
 
 /// Cheap to clone.
 #[derive(Clone, Default)]
@@ -43,9 +48,13 @@ impl Layer {
     pub(super) fn made(store: &Arc<Inner>, name: Digest, lease: Lease) -> Arc<Self> {
         let (sender, settled) = watch::channel(None);
         let (store, own) = (Arc::clone(store), name.clone());
-        tokio::task::spawn_blocking(move || {
+        let settle = move || {
             let found = store.settle_layer(&own, || !sender.is_closed());
             sender.send_replace(Some(found.map(|(digest, lease)| (digest, Some(Arc::new(lease))))));
+        };
+        tokio::spawn(async move {
+            let _turn = HASHING.acquire().await;
+            tokio::task::spawn_blocking(settle).await
         });
         Arc::new(Self { name, settled, _lease: lease })
     }

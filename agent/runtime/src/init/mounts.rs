@@ -138,8 +138,8 @@ fn check_later_places(root: &Root, plan: &Plan) -> Result<(), String> {
 pub(crate) fn mount_root(root: &Path, rootfs: &Rootfs) -> Result<(), String> {
     let Rootfs::Overlay { lower, upper, work, is_volatile } = rootfs;
     // Whatever the kernel's defaults are: all that has changed is in the upper folder, so that it can be
-    // told, copied and made a layer of.
-    let mut writable = ",redirect_dir=off,metacopy=off".to_owned();
+    // told, copied and made a layer of. With an index, any login that keeps an ended container's mounts would keep it from starting.
+    let mut writable = ",redirect_dir=off,metacopy=off,index=off".to_owned();
     writable += &format!(",upperdir={},workdir={}", upper.display(), work.display());
     if *is_volatile {
         writable += ",volatile";
