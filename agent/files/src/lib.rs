@@ -12,6 +12,7 @@ pub mod device;
 pub mod excerpt;
 mod holes;
 mod pack;
+pub mod room;
 pub mod shared;
 mod walk;
 

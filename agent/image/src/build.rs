@@ -144,7 +144,8 @@ impl ImageStore {
         let (contexts, images) = (Arc::new(contexts), Arc::new(images));
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         // Also on a single core one step can work while another waits for the network.
-        let turns = Arc::new(Semaphore::new(cores.max(2)));
+        let at_work = cores.max(2);
+        let turns = Arc::new(Semaphore::new(at_work));
         let told = Arc::default();
         let mut finished = Vec::new();
         let mut stages = Vec::new();
@@ -180,6 +181,8 @@ impl ImageStore {
                 report: report.clone(),
                 stop: Stop::default(),
                 turns: Arc::clone(&turns),
+                begun: Semaphore::new(4 * at_work + FETCHES),
+                layers: Arc::default(),
                 fetches: Semaphore::new(FETCHES),
                 twins: Arc::default(),
                 kept: Arc::default(),

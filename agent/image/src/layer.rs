@@ -12,9 +12,9 @@ mod extract;
 mod feed;
 #[cfg(test)]
 mod fuzz;
+mod growth;
 mod pack;
 mod path;
-mod room;
 mod unpack;
 mod xz;
 
@@ -33,8 +33,8 @@ pub(crate) use extract::{extract as extract_layer, extract_files};
 pub(crate) use feed::Feed;
 pub(crate) use pack::{attribute, pack_as, pack_own, pack_timeless};
 pub(crate) use path::clean;
-pub(crate) use room::{Room, has_room, missing, with_relief};
 pub(crate) use shoal_files::archive::{Archive, Kind};
+pub(crate) use shoal_files::room::{Room, has_room, missing, with_relief};
 pub(crate) use unpack::{Expected, Unpacked, unpack};
 
 use crate::digest::Digest;

@@ -24,6 +24,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{Dir, FlockOperation, flock};
 use shoal_files::Folder;
+use shoal_files::room::Room;
 
 use crate::init::mounts::mount_layers;
 use crate::layer::{self, Mounted};
@@ -145,7 +146,7 @@ pub(crate) fn fill(
         .map(|notes| lock(notes).map_err(|error| format!("lock {}: {error}", notes.display())));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
     apart(|| {
-        let mut image = None;
+        let (mut image, mut room) = (None, Room::lenient());
         for volume in due {
             let files = Folder::at(&volume.files).map_err(say(volume))?;
             // Another container may have done it meanwhile.
@@ -158,7 +159,8 @@ pub(crate) fn fill(
                         None => Image::mount(rootfs, at)?,
                     };
                     let image = image.insert(mounted);
-                    copy_whole(&image.root, volume, &files, remove).map_err(say(volume))?
+                    copy_whole(&image.root, volume, &files, remove, &mut room)
+                        .map_err(say(volume))?
                 }
             };
             if let Some(staging) = copied {
@@ -229,6 +231,7 @@ fn copy_whole<'a>(
     volume: &'a VolumeFiles,
     files: &'a Folder,
     remove: Remove,
+    room: &mut Room,
 ) -> io::Result<Option<Staging<'a>>> {
     let from = match image.folder(&volume.target) {
         Ok(from) => from,
@@ -238,8 +241,11 @@ fn copy_whole<'a>(
             _ => return Err(error),
         },
     };
+    // A disk of the volume's own is its user's to fill.
+    let is_agents = files.stat()?.st_dev == rustix::fs::stat(&volume.notes)?.st_dev;
+    let room = is_agents.then_some(room);
     let mut staging = Staging::make(&volume.notes, files)?;
-    let copied = staging.files().and_then(|to| copy(&from, &to, volume.is_private));
+    let copied = staging.files().and_then(|to| copy(&from, &to, volume.is_private, room));
     match copied.and_then(|names| staging.mark_whole(names)) {
         Ok(()) => Ok(Some(staging)),
         Err(error) => {
@@ -318,7 +324,8 @@ mod tests {
         }
         fs::write(fixture.path("volume/other"), "own").unwrap();
         let volume = fixture.volume(Filling::New);
-        let error = copy_whole(&fixture.image, &volume, &fixture.files, REMOVE);
+        let error =
+            copy_whole(&fixture.image, &volume, &fixture.files, REMOVE, &mut Room::lenient());
         assert!(error.unwrap_err().to_string().contains("deeper"));
         assert_eq!(fixture.names(), ["other"]);
         assert!(!staging::is_begun(&volume.notes));
@@ -344,7 +351,11 @@ mod tests {
         assert!(matches!(next(&begun), Step::Nothing));
 
         // While it was moved: some of it is in use already.
-        drop(copy_whole(&fixture.image, &new, &fixture.files, REMOVE).unwrap().unwrap());
+        drop(
+            copy_whole(&fixture.image, &new, &fixture.files, REMOVE, &mut Room::lenient())
+                .unwrap()
+                .unwrap(),
+        );
         fs::write(fixture.path("volume/early"), "changed").unwrap();
         let Step::Finish(staging) = next(&never) else { panic!("it is whole") };
         staging.finish(REMOVE).unwrap();
@@ -391,7 +402,10 @@ mod tests {
     fn who_puts_files_back_does_not_hold_up_others_for_ever() {
         let fixture = Fixture::new();
         let volume = fixture.volume(Filling::New);
-        let staging = copy_whole(&fixture.image, &volume, &fixture.files, REMOVE).unwrap().unwrap();
+        let staging =
+            copy_whole(&fixture.image, &volume, &fixture.files, REMOVE, &mut Room::lenient())
+                .unwrap()
+                .unwrap();
         let folder = fixture.path("volume").join(fixture.names().remove(0)).join("files");
         let is_over = AtomicBool::new(false);
         let finished = thread::scope(|scope| {

@@ -1,8 +1,9 @@
 //! The files of a stage, as far as it has come: layers, whose digests may still be on their way.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use tokio::sync::{Semaphore, watch};
 
@@ -71,16 +72,26 @@ impl Layer {
     }
 }
 
+/// The layers of a build's images, each once, however often the Dockerfile names them.
+#[derive(Default)]
+pub(super) struct Known(Mutex<BTreeMap<Digest, Arc<Layer>>>);
+
+impl Known {
+    /// Layers that are here; none when one has gone.
+    pub(super) fn files(&self, store: &Arc<Inner>, diff_ids: &[Digest]) -> Option<Files> {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let layer = |diff_id: &Digest| match known.entry(diff_id.clone()) {
+            Entry::Occupied(own) => Some(Arc::clone(own.get())),
+            Entry::Vacant(own) => Some(Arc::clone(own.insert(Layer::known(store, diff_id)?))),
+        };
+        Some(Files { layers: diff_ids.iter().map(layer).collect::<Option<_>>()? })
+    }
+}
+
 impl Files {
     /// Whether no image can have one more layer.
     pub(super) fn is_full(&self) -> bool {
         self.layers.len() >= MAX_LAYERS
-    }
-
-    /// Layers that are here; none when one has gone.
-    pub(super) fn known(store: &Arc<Inner>, diff_ids: &[Digest]) -> Option<Self> {
-        let layers = diff_ids.iter().map(|diff_id| Layer::known(store, diff_id));
-        Some(Self { layers: layers.collect::<Option<_>>()? })
     }
 
     pub(super) fn with(&self, layer: Arc<Layer>) -> Self {

@@ -10,6 +10,7 @@ use shoal_files::{Memory, kind};
 
 use super::error::CopyError;
 use super::tree::{Place, Tree, fits};
+use crate::stop::Stop;
 
 /// Something that was found. Nothing of it is open: there may be more of them than a process has descriptors.
 pub(super) struct Source {
@@ -40,6 +41,7 @@ pub(super) fn find(
     text: &str,
     deep: bool,
     memory: &mut Memory,
+    stop: &Stop,
 ) -> Result<Vec<Source>, CopyError> {
     let path = &folder.join(text);
     let at = |error| CopyError::at(path)(error);
@@ -64,6 +66,7 @@ pub(super) fn find(
             levels.pop();
             continue;
         };
+        stop.check().map_err(|_| CopyError::Stopped)?;
         let below = folder.join(&name);
         let text = below.to_string_lossy();
         let matches = pattern.matches(&text);

@@ -1,7 +1,7 @@
 //! COPY and ADD: from what an instruction says to the plan of its layer.
 
 use std::fs::File;
-use std::io::{BufReader, Read, Seek};
+use std::io::{self, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -22,6 +22,9 @@ use crate::store::Inner;
 
 /// Bytes of the paths that one source names: those of half a million files. Links can lead to the same ones again and again.
 const ROOM: usize = 128 << 20;
+
+/// Archives, and addresses, of one ADD: each is a folder that is open until the layer is made.
+pub(super) const MOST_OPENED: usize = 1000;
 
 /// Bytes within which an archive has its first entry.
 const BEGINNING: u64 = 16 << 20;
@@ -124,6 +127,10 @@ impl Put {
                     plan.copy(&wanted.from, place, &name, destination, &self.manner, filter)?;
                     continue;
                 };
+                if held.len() == MOST_OPENED {
+                    let why = format!("an ADD unpacks {MOST_OPENED} archives at the most");
+                    return Err(CopyError::at(&place.path)(io::Error::other(why)));
+                }
                 let archive = unpack_file(store, stop, file, &place.path)?;
                 let root = archive.origin.tree.root().map_err(CopyError::at(&place.path))?;
                 let all = root.resolve(Path::new(""), &archive.origin.tree, true);
@@ -149,7 +156,7 @@ impl Put {
         let (tree, root) = (&wanted.from.tree, Path::new(""));
         let memory = &mut Memory::new(ROOM);
         let Some((pivot, rest)) = wanted.path.split_once("/./").filter(|_| self.parents) else {
-            let mut find = |path| find(tree, root, path, self.parents, memory);
+            let mut find = |path| find(tree, root, path, self.parents, memory, stop);
             // Dockerfile reference, "COPY, Source": `../a` means `a`. Where there is none, it is told as it was written.
             let found = match wanted.path.trim_start_matches("../") {
                 within if within == wanted.path => find(within)?,
@@ -160,11 +167,11 @@ impl Put {
         };
         let (rest, is_pattern) = (rest.trim_start_matches('/'), is_pattern(pivot));
         let mut all = Vec::new();
-        for source in find(tree, root, pivot, false, memory)? {
+        for source in find(tree, root, pivot, false, memory, stop)? {
             stop.check().map_err(|_| CopyError::Stopped)?;
             let place = source.open(tree)?;
             // Not everything that a pattern leads to has it.
-            match find(tree, &place.path, rest, true, memory) {
+            match find(tree, &place.path, rest, true, memory, stop) {
                 _ if is_pattern && place.dir.is_none() => {}
                 Err(CopyError::Missing(_)) if is_pattern => {}
                 found => {

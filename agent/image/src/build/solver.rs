@@ -7,16 +7,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use serde_json::{Map, Value};
-use shoal_dockerfile::{Dockerfile, Kind, Origin, Place, Plan, RunConfig, StageState};
+use shoal_dockerfile::{Dockerfile, Instruction, Kind, Origin, Place, Plan, RunConfig, StageState};
 use shoal_proto::platform::Platform;
 use shoal_proto::v1::BuildSpec;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::context::Opened;
 use super::error::{BuildError, at};
 use super::exchange::{Imported, Steps};
-use super::files::Files;
+use super::files::{Files, Known};
 use super::report::Report;
 use super::run::Runner;
 use super::stage::Work;
@@ -55,6 +55,10 @@ pub(super) struct Solver {
     pub(super) stop: Stop,
     /// Permits to work.
     pub(super) turns: Arc<Semaphore>,
+    /// Permits to begin a step, and so to hold descriptors and memory. Who has one waits for no stage.
+    pub(super) begun: Semaphore,
+    /// Those of the images that are used.
+    pub(super) layers: Arc<Known>,
     /// Permits to fetch what a Dockerfile names. Each takes a thread of the agent's for as long as a server likes, or the
     /// memory of an image's documents.
     pub(super) fetches: Semaphore,
@@ -171,14 +175,7 @@ impl Solver {
         let mut images = Vec::new();
         for &number in &self.plan.order {
             for instruction in &self.file.stages[number].instructions {
-                let from = match &instruction.kind {
-                    Kind::Copy(copy) => copy.from.iter().collect(),
-                    Kind::Run(run) => {
-                        run.mounts.iter().filter_map(|one| one.from.as_ref()).collect()
-                    }
-                    _ => Vec::new(),
-                };
-                for from in from {
+                for from in named_by(instruction) {
                     if let Ok(Origin::Image(name)) =
                         self.plan.origin(number, from, &instruction.place)
                     {
@@ -207,6 +204,21 @@ impl Solver {
         let mut stage = self.stages[number].subscribe();
         let stage = stage.wait_for(Option::is_some).await.map_err(|_| BuildError::Stopped)?;
         stage.clone().ok_or(BuildError::Stopped)
+    }
+
+    /// Waits until an instruction of a stage may begin. Thousands can wait at once, so none takes anything before.
+    pub(super) async fn admit(
+        &self,
+        stage: usize,
+        instruction: &Instruction,
+    ) -> Result<SemaphorePermit<'_>, BuildError> {
+        for from in named_by(instruction) {
+            // What is wrong with a name, the step tells.
+            if let Ok(Origin::Stage(number)) = self.plan.origin(stage, from, &instruction.place) {
+                self.built(number).await?;
+            }
+        }
+        self.begun.acquire().await.map_err(|_| BuildError::Stopped)
     }
 
     /// An image that is here, or that its registry has. A context can be `scratch` as well.
@@ -259,7 +271,8 @@ impl Solver {
                 pulled.map_err(told)?.id
             }
         };
-        store.blocking(name, move |store| base(store, &id)).await
+        let layers = Arc::clone(&self.layers);
+        store.blocking(name, move |store| base(store, &id, &layers)).await
     }
 
     /// Where `--from` or `from=` leads, with all that is to be known of it.
@@ -300,6 +313,15 @@ impl Solver {
     }
 }
 
+/// The stages, images and contexts that an instruction takes files from.
+fn named_by(instruction: &Instruction) -> Vec<&String> {
+    match &instruction.kind {
+        Kind::Copy(copy) => copy.from.iter().collect(),
+        Kind::Run(run) => run.mounts.iter().filter_map(|one| one.from.as_ref()).collect(),
+        _ => Vec::new(),
+    }
+}
+
 /// Files to copy from, or to mount.
 pub(super) enum Given {
     Files(Files),
@@ -307,14 +329,14 @@ pub(super) enum Given {
 }
 
 /// An image that is here, as a stage begins with it.
-fn base(store: &Arc<Inner>, id: &Digest) -> Result<Base, ImageError> {
+fn base(store: &Arc<Inner>, id: &Digest, known: &Known) -> Result<Base, ImageError> {
     let bytes = store.content.read_blob(id)?;
     let broken =
         |source| ImageError::Manifest { image: id.to_string(), what: "configuration", source };
     let (_, layers) = manifest::read_config(&bytes).map_err(broken)?;
     let whole: Value = serde_json::from_slice(&bytes)
         .map_err(|error| broken(crate::manifest::ManifestError::Json(error.to_string())))?;
-    let files = Files::known(store, &layers);
+    let files = known.files(store, &layers);
     let files = files.ok_or_else(|| ImageError::ContentGone { content: id.clone() })?;
     store.content.use_now(id);
     let Value::Object(mut document) = whole else {

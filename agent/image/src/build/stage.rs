@@ -22,7 +22,7 @@ use super::files::{Files, Layer};
 use super::lay::{Done, Mason};
 use super::owner;
 use super::plan::{self, Manner};
-use super::put::{Put, Wanted, all_of};
+use super::put::{MOST_OPENED, Put, Wanted, all_of};
 use super::report::Step;
 use super::solver::{Given, Past, Solver, Stage};
 use crate::assemble::configuration_for;
@@ -234,6 +234,7 @@ impl<'a> Work<'a> {
         name: String,
     ) -> Result<Done, BuildError> {
         let mut step = self.solver.report.step(name);
+        let _begun = self.solver.admit(self.number, instruction).await?;
         let done = match &instruction.kind {
             Kind::Run(run) => self.run(instruction, run, &mut step).await,
             Kind::Copy(copy) => self.copy(instruction, copy, &mut step).await,
@@ -279,8 +280,12 @@ impl<'a> Work<'a> {
         let (place, scope, store) = (&instruction.place, self.state.scope(), &self.solver.store);
         let reach = &self.solver.reach;
         let checksum = add.checksum.as_ref().map(|text| text.expand(scope)).transpose()?;
-        let mut sources = Vec::new();
+        let (mut sources, mut fetched) = (Vec::new(), 0);
         for text in &add.files.sources {
+            if fetched == MOST_OPENED {
+                let why = format!("an ADD has {MOST_OPENED} addresses at the most: use several");
+                return Err(at(text.place())(why));
+            }
             let path = text.expand(scope)?;
             let failed = |error: std::io::Error| text.place().error(format!("{path}: {error}"));
             if let Some(mut repository) = Repository::parse(&path) {
@@ -292,6 +297,7 @@ impl<'a> Work<'a> {
                 let _turn = self.solver.fetches.acquire().await;
                 let cloned = fetch::clone(store, &repository, keep_git, reach).await;
                 sources.push(all_of(cloned.map_err(failed)?));
+                fetched += 1;
                 continue;
             }
             if fetch::is_address(&path) {
@@ -307,6 +313,7 @@ impl<'a> Work<'a> {
                 let path = name.replace(['*', '?', '[', '\\'], "?");
                 let unpacks = add.unpack.unwrap_or(false);
                 sources.push(Wanted { path, unpacks, ..all_of(opened) });
+                fetched += 1;
                 continue;
             }
             if checksum.is_some() {

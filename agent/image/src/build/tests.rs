@@ -336,6 +336,48 @@ async fn a_linked_copy_waits_for_no_command() {
 }
 
 #[tokio::test]
+async fn steps_that_wait_hold_nothing() {
+    let Some(bench) = Bench::new().await else { return };
+    let layers: String = (0..40).map(|layer| format!("RUN write a {layer}\n")).collect();
+    bench.build(&format!("FROM scratch\n{layers}")).await.0.unwrap();
+    let at_work = std::thread::available_parallelism().unwrap().get().max(2);
+    let stages = 50 * at_work;
+    let mut dockerfile = String::new();
+    for stage in 0..at_work {
+        dockerfile += &format!("FROM scratch\nENV STAGE={stage}\nRUN wait\n");
+    }
+    dockerfile += &"FROM app:1\nCOPY --from=app:1 a b\n".repeat(stages);
+    dockerfile += "FROM scratch\n";
+    dockerfile.extend((0..at_work + stages).map(|stage| format!("COPY --from={stage} a b\n")));
+    let store = bench.folder.path().join("store");
+    let open = || {
+        let all = fs::read_dir("/proc/self/fd").unwrap().flatten();
+        all.filter(|one| fs::read_link(one.path()).is_ok_and(|to| to.starts_with(&store))).count()
+    };
+    let watch = async {
+        for _ in 0..40 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            assert!(open() < 80 * (10 * at_work + FETCHES), "{} are open", open());
+        }
+    };
+    tokio::select! {
+        (built, _) = bench.build(&dockerfile) => panic!("it has ended: {built:?}"),
+        () = watch => {}
+    }
+}
+
+#[tokio::test]
+async fn steps_that_wait_for_a_stage_keep_it_from_nothing() {
+    let Some(bench) = Bench::new().await else { return };
+    let mut dockerfile =
+        "FROM scratch AS a\nRUN write a 1\nRUN write b 2\nRUN write c 3\n".to_owned();
+    dockerfile += &"FROM scratch\nCOPY --from=a c c\n".repeat(100);
+    dockerfile += "FROM scratch\n";
+    dockerfile.extend((1..=100).map(|stage| format!("COPY --link --from={stage} c c\n")));
+    bench.build(&dockerfile).await.0.unwrap();
+}
+
+#[tokio::test]
 async fn who_drops_a_build_stops_it_and_nothing_is_left() {
     let Some(bench) = Bench::new().await else { return };
     let build = bench

@@ -6,6 +6,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use bzip2::bufread::MultiBzDecoder;
 
 use super::LayerError;
+use super::growth::Plain;
 use super::xz::XzReader;
 
 /// How a layer is compressed.
@@ -79,7 +80,8 @@ impl Foreign {
     }
 }
 
-/// An archive's bytes without their compression, if there is one: gzip, zstd, xz or bzip2.
+/// An archive's bytes without their compression, if there is one: gzip, zstd, xz or bzip2. To read more of them
+/// than a layer may grow to is an error.
 ///
 /// # Errors
 ///
@@ -96,12 +98,15 @@ pub fn decompress<'a>(mut source: impl Read + 'a) -> Result<Box<dyn Read + 'a>, 
         None => Compression::detect(&start)?,
         Some(_) => Compression::None,
     };
-    let whole = BufReader::with_capacity(64 << 10, io::Cursor::new(start).chain(source));
-    match foreign {
-        Some(Foreign::Bzip2) => Ok(Box::new(MultiBzDecoder::new(whole))),
-        Some(Foreign::Xz) => Ok(Box::new(XzReader::new(whole).map_err(failed(compression))?)),
-        None => compression.reader(whole).map_err(failed(compression)),
-    }
+    let plain = Plain::of(io::Cursor::new(start).chain(source), |packed| {
+        let whole = BufReader::with_capacity(64 << 10, packed);
+        match foreign {
+            Some(Foreign::Bzip2) => Ok(Box::new(MultiBzDecoder::new(whole)) as Box<dyn Read>),
+            Some(Foreign::Xz) => Ok(Box::new(XzReader::new(whole)?)),
+            None => compression.reader(whole),
+        }
+    });
+    Ok(Box::new(plain.map_err(failed(compression))?))
 }
 
 impl fmt::Display for Compression {

@@ -9,18 +9,25 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::rc::Rc;
+use std::time::Duration;
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, XattrFlags};
 use rustix::io::Errno;
+use rustix::time::{ClockId, clock_gettime};
 
 /// Handles kept open at once, far below the usual limit of 1,024 for a process.
 const MAX_OPEN: usize = 64;
+/// Of a processor, for all paths of an archive that lead through links. An honest one takes microseconds; by forty long links
+/// it takes milliseconds, and a few kilobytes can name it a million times.
+const FOR_LINKS: Duration = Duration::from_secs(3);
 pub(crate) const OPAQUE: &str = "trusted.overlay.opaque";
 
 /// The directories below one root.
 pub(super) struct Directories {
     root: Rc<OwnedFd>,
     open: HashMap<Vec<u8>, Rc<OwnedFd>>,
+    /// What is left of [`FOR_LINKS`].
+    for_links: Duration,
 }
 
 impl Directories {
@@ -28,7 +35,7 @@ impl Directories {
     pub(super) fn new(root: &Path) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = rustix::fs::open(root, flags, Mode::empty())?;
-        Ok(Self { root: Rc::new(root), open: HashMap::new() })
+        Ok(Self { root: Rc::new(root), open: HashMap::new(), for_links: FOR_LINKS })
     }
 
     /// The directory at a clean path (`a/b`, or nothing for the root) that must exist.
@@ -39,7 +46,7 @@ impl Directories {
         if let Some(handle) = self.open.get(path) {
             return Ok(Rc::clone(handle));
         }
-        let handle = Rc::new(resolve(&self.root, path)?);
+        let handle = Rc::new(self.resolve(path)?);
         self.remember(path, &handle);
         Ok(handle)
     }
@@ -67,12 +74,35 @@ impl Directories {
                 rustix::fs::fchmod(&handle, Mode::from_raw_mode(0o755))?;
                 handle
             } else {
-                resolve(&self.root, path)?
+                self.resolve(path)?
             };
             directory = Rc::new(handle);
             self.remember(path, &directory);
         }
         Ok(directory)
+    }
+
+    fn resolve(&mut self, path: &[u8]) -> io::Result<OwnedFd> {
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let open = |links| {
+            let how = ResolveFlags::IN_ROOT | links;
+            rustix::fs::openat2(&*self.root, path, flags, Mode::empty(), how)
+        };
+        match open(ResolveFlags::NO_SYMLINKS) {
+            Err(Errno::LOOP | Errno::AGAIN | Errno::INTR) => {}
+            result => return Ok(result?),
+        }
+        while !self.for_links.is_zero() {
+            let before = worked();
+            let result = open(ResolveFlags::NO_MAGICLINKS);
+            self.for_links = self.for_links.saturating_sub(worked().saturating_sub(before));
+            match result {
+                // Something on the machine was renamed while a link's `..` was followed: try again.
+                Err(Errno::AGAIN | Errno::INTR) => {}
+                result => return Ok(result?),
+            }
+        }
+        Err(io::Error::other("the archive's links take too long to follow"))
     }
 
     /// Keeps a handle of a directory that the caller has opened.
@@ -143,16 +173,9 @@ pub(crate) fn is_whiteout(stat: &rustix::fs::Stat) -> bool {
     FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0
 }
 
-fn resolve(root: &OwnedFd, path: &[u8]) -> io::Result<OwnedFd> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    loop {
-        match rustix::fs::openat2(root, path, flags, Mode::empty(), how) {
-            // Something on the machine was renamed while a link's `..` was followed: try again.
-            Err(Errno::AGAIN | Errno::INTR) => {}
-            result => return Ok(result?),
-        }
-    }
+/// What this thread has had of a processor.
+fn worked() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 pub(super) fn is(error: &io::Error, errno: Errno) -> bool {

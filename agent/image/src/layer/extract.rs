@@ -17,10 +17,10 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 use shoal_files::device;
 
+use super::Room;
 use super::attributes;
 use super::directories::{self, Directories};
 use super::path::{self, Name};
-use super::room::Room;
 use crate::remove::remove_tree;
 use shoal_files::archive::{Archive, Entry, Kind, TarError};
 use shoal_files::excerpt::excerpt_of;

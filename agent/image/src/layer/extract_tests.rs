@@ -271,6 +271,20 @@ fn links_lead_nowhere_outside() {
 }
 
 #[test]
+fn links_are_not_followed_for_hours() {
+    if !root() {
+        return;
+    }
+    let mut archive = Raw::default().dir("d").dir("l39");
+    for link in 0..39 {
+        let target = format!("{}l{}", "d/../".repeat(800), link + 1);
+        archive = archive.pax("linkpath", target.as_bytes()).symlink(&format!("l{link}"), "d");
+    }
+    let error = (0..30_000).fold(archive, |archive, _| archive.symlink("l0/x", "d")).unpack().1;
+    assert!(error.unwrap_err().to_string().contains("take too long"));
+}
+
+#[test]
 fn a_hard_link_to_a_link_is_the_link_itself() {
     let folder =
         Raw::default().symlink("a", "../victim").hard_link("b", "a").file("b", "x").unpacked();

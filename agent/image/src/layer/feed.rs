@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::sync::mpsc;
 
 use super::LayerError;
-use super::room::Room;
+use super::Room;
 use crate::digest::{Digest, Hasher};
 
 /// Bytes that are kept at once: by itself, each piece from the network would wake a thread.

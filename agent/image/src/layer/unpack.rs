@@ -21,6 +21,7 @@ use super::LayerError;
 use super::decode::{Compression, PEEK};
 use super::extract::{ExtractError, extract};
 use super::feed::{Feed, FeedReader};
+use super::growth;
 use crate::digest::{Digest, Hasher};
 use crate::stop::Stop;
 use shoal_files::archive::{Archive, TarError};
@@ -28,12 +29,6 @@ use shoal_files::archive::{Archive, TarError};
 const BLOCK: usize = 256 << 10;
 /// Blocks between two threads: enough to even out their speeds, and 2 MiB at most.
 const BLOCKS: usize = 8;
-
-/// How much a layer may grow: deflate can do no more. Zstd can do thirty times as much, which only
-/// somebody who wants to fill a disk makes use of. Small layers may: see [`MAY_GROW`].
-const MAX_GROWTH: u64 = 1032;
-/// What any layer may unpack to.
-const MAY_GROW: u64 = 1 << 30;
 
 /// What a layer has to be; nothing when it comes from a file that only the caller knows.
 #[derive(Debug, Clone, Default)]
@@ -175,10 +170,7 @@ fn pump(
             return Ok(true);
         }
         total += length as u64;
-        let packed = packed.load(Ordering::Relaxed);
-        if total > packed.saturating_mul(MAX_GROWTH).max(MAY_GROW) {
-            return Err(LayerError::Growth { packed, total });
-        }
+        growth::check(packed.load(Ordering::Relaxed), total)?;
         if full.send(Block::Data(block, length)).is_err() {
             return Ok(false);
         }

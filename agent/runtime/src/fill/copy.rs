@@ -14,17 +14,26 @@ use rustix::fs::{
     flistxattr_query, fsetxattr, futimens, linkat, mkdirat, mknodat, seek, symlinkat, utimensat,
 };
 use rustix::io::Errno;
+use shoal_files::room::Room;
 use shoal_files::{Entry, Folder, Links, Walk, device, kind, mode, split, times};
 
 /// Set-user-id and set-group-id (inode(7)).
 const RAISING: u32 = 0o6000;
+/// Bytes that are copied between two looks at the disk.
+const PIECE: usize = 4 << 20;
 const CAPABILITY: &[u8] = b"security.capability";
 
 /// What others make there meanwhile stays theirs. Returns how many names it has met, without those in folders.
 /// `is_private`: where to. Elsewhere nothing comes along that gives rights to whoever finds it.
-pub(super) fn copy(from: &Folder, to: &Folder, is_private: bool) -> io::Result<usize> {
+/// `room` watches the disk, where that is the agent's: an image can have the same files copied to a thousand volumes.
+pub(super) fn copy(
+    from: &Folder,
+    to: &Folder,
+    is_private: bool,
+    room: Option<&mut Room>,
+) -> io::Result<usize> {
     let open = (PathBuf::new(), Rc::new(to.plain(Path::new(""))?));
-    Copier { to, links: Links::new(), open, is_private }.copy(from)
+    Copier { to, links: Links::new(), open, is_private, room }.copy(from)
 }
 
 /// A folder that is being filled: it becomes like its source at the end, as its times change with that.
@@ -41,9 +50,14 @@ struct Copier<'a> {
     /// The folder that was used last.
     open: (PathBuf, Rc<Folder>),
     is_private: bool,
+    room: Option<&'a mut Room>,
 }
 
 impl Copier<'_> {
+    fn take(&mut self, bytes: u64) -> io::Result<()> {
+        self.room.as_mut().map_or(Ok(()), |room| room.take(self.to, bytes))
+    }
+
     fn copy(&mut self, from: &Folder) -> io::Result<usize> {
         let (source, inode) = (self.allowed(from.stat()?), self.to.stat()?.st_ino);
         let mut folders = vec![Begun { path: PathBuf::new(), source, inode }];
@@ -56,6 +70,7 @@ impl Copier<'_> {
             }
             let above = split(&entry.path).0;
             names += usize::from(above.as_os_str().is_empty());
+            self.take(Room::OF_A_NAME)?;
             let target = self.folder(above)?;
             let is_folder = kind(&entry.found) == FileType::Directory;
             let made = match is_folder {
@@ -131,7 +146,7 @@ impl Copier<'_> {
                     }
                     made => (made?, false),
                 };
-                copy_content(&mut source, &mut made, found)?;
+                copy_content(&mut source, &mut made, found, |bytes| self.take(bytes))?;
                 become_like(source, &made, found, self.is_private)?;
                 return if is_named { Ok(()) } else { target.name(&made, name) };
             }
@@ -144,11 +159,25 @@ impl Copier<'_> {
 }
 
 /// Holes stay holes: a small image can have a file of many terabytes.
-fn copy_content(source: &mut File, made: &mut File, found: &Stat) -> io::Result<()> {
+/// `take` is told of bytes before they are written.
+fn copy_content(
+    source: &mut File,
+    made: &mut File,
+    found: &Stat,
+    mut take: impl FnMut(u64) -> io::Result<()>,
+) -> io::Result<()> {
     let size = found.st_size as u64;
+    let mut pass = |source: &mut File, made: &mut File, length: u64| {
+        for done in (0..length).step_by(PIECE) {
+            let piece = (length - done).min(PIECE as u64);
+            take(piece)?;
+            io::copy(&mut source.take(piece), made)?;
+        }
+        Ok(())
+    };
     // In blocks of 512 bytes (stat(2)).
     if found.st_blocks as u64 * 512 >= size {
-        return io::copy(source, made).map(drop);
+        return pass(source, made, size);
     }
     let mut at = 0;
     loop {
@@ -160,7 +189,7 @@ fn copy_content(source: &mut File, made: &mut File, found: &Stat) -> io::Result<
         at = seek(&*source, SeekFrom::Hole(start))?;
         seek(&*source, SeekFrom::Start(start))?;
         seek(&*made, SeekFrom::Start(start))?;
-        io::copy(&mut source.take(at - start), made)?;
+        pass(source, made, at - start)?;
     }
 }
 
@@ -229,7 +258,7 @@ mod tests {
         let old = fs::FileTimes::new().set_modified(std::time::UNIX_EPOCH);
         fs::File::open(from.join("sub")).unwrap().set_times(old).unwrap();
         fs::set_permissions(&from, fs::Permissions::from_mode(0o750)).unwrap();
-        copy(&Folder::at(&from).unwrap(), &Folder::at(&to).unwrap(), true).unwrap();
+        copy(&Folder::at(&from).unwrap(), &Folder::at(&to).unwrap(), true, None).unwrap();
         let found = |path: &str| fs::metadata(to.join(path)).unwrap();
         assert_eq!(fs::read_to_string(to.join("same")).unwrap(), "content");
         assert_eq!(found("same").ino(), found("sub/file").ino());
@@ -265,7 +294,7 @@ mod tests {
         for (path, bits) in [(&program, 0o6755), (&from.join("sub"), 0o2775), (&from, 0o3777)] {
             mode(path, bits).unwrap();
         }
-        copy(&Folder::at(&from).unwrap(), &Folder::at(&to).unwrap(), false).unwrap();
+        copy(&Folder::at(&from).unwrap(), &Folder::at(&to).unwrap(), false, None).unwrap();
         let modes = ["", "sub", "sub/program"]
             .map(|path| fs::metadata(to.join(path)).unwrap().mode() & 0o7777);
         assert_eq!(modes, [0o1777, 0o775, 0o755]);
@@ -296,7 +325,7 @@ mod tests {
             };
             thread::scope(|scope| {
                 let swapping = scope.spawn(swap);
-                let _ = copy(&Folder::at(&from).unwrap(), &Folder::at(&to).unwrap(), true);
+                let _ = copy(&Folder::at(&from).unwrap(), &Folder::at(&to).unwrap(), true, None);
                 swapping.join().unwrap();
             });
             swaps += usize::from(fs::read_dir(to.join("own")).unwrap().count() < 500);

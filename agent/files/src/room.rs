@@ -22,7 +22,7 @@ const INODES: u64 = 16 << 10;
 const BETWEEN: u64 = 1 << 20;
 
 /// Makes room on a full disk; says whether any came free. Blocks the thread.
-pub(crate) type Relief = Arc<dyn Fn() -> bool + Send + Sync>;
+pub type Relief = Arc<dyn Fn() -> bool + Send + Sync>;
 
 thread_local! {
     /// What helps the work of this thread.
@@ -30,7 +30,7 @@ thread_local! {
 }
 
 /// Does work that writes to a disk: when that is full, `relief` is asked before the work fails.
-pub(crate) fn with_relief<T>(relief: Relief, work: impl FnOnce() -> T) -> T {
+pub fn with_relief<T>(relief: Relief, work: impl FnOnce() -> T) -> T {
     let before = RELIEF.replace(Some(relief));
     let done = work();
     RELIEF.set(before);
@@ -38,24 +38,39 @@ pub(crate) fn with_relief<T>(relief: Relief, work: impl FnOnce() -> T) -> T {
 }
 
 /// Watches a disk while something is written to it.
-pub(crate) struct Room {
+pub struct Room {
     /// Since the last look.
     written: u64,
     relief: Option<Relief>,
 }
 
+impl Default for Room {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Room {
     /// What a new name takes: on most file systems a directory has a block of its own.
-    pub(crate) const OF_A_NAME: u64 = 4096;
+    pub const OF_A_NAME: u64 = 4096;
 
     /// The first look comes with the first byte.
-    pub(crate) fn new() -> Self {
+    #[must_use]
+    pub fn new() -> Self {
         Self { written: BETWEEN, relief: RELIEF.with_borrow(Clone::clone) }
     }
 
-    /// Says that so many bytes are written next, to the disk that `place` is on; the error of a
-    /// full disk when it has no room left for images.
-    pub(crate) fn take(&mut self, place: impl AsFd, bytes: u64) -> io::Result<()> {
+    /// The first look comes after a megabyte: who needs less gets it from what stays free.
+    #[must_use]
+    pub fn lenient() -> Self {
+        Self { written: 0, ..Self::new() }
+    }
+
+    /// Says that so many bytes are written next, to the disk that `place` is on.
+    ///
+    /// # Errors
+    /// That of a full disk when it has no room left for images.
+    pub fn take(&mut self, place: impl AsFd, bytes: u64) -> io::Result<()> {
         self.written += bytes;
         if self.written < BETWEEN {
             return Ok(());
@@ -75,7 +90,10 @@ impl Room {
 
 /// The bytes that are missing until a folder's disk takes so many more, and as much again as stays free: then
 /// images begin to go.
-pub(crate) fn missing(folder: &Path, bytes: u64) -> io::Result<u64> {
+///
+/// # Errors
+/// The disk can't be asked.
+pub fn missing(folder: &Path, bytes: u64) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(folder)?;
     let wanted = bytes.saturating_add(2 * reserve(&disk));
     Ok(wanted.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize)))
@@ -86,7 +104,9 @@ fn reserve(disk: &StatVfs) -> u64 {
     (disk.f_blocks.saturating_mul(disk.f_frsize) / PART).min(BYTES)
 }
 
-pub(crate) fn has_room(disk: &StatVfs) -> bool {
+/// Whether a disk has more than what is to stay free.
+#[must_use]
+pub fn has_room(disk: &StatVfs) -> bool {
     let reserve = reserve(disk);
     // File systems that make inodes as they need them tell of none.
     disk.f_bavail.saturating_mul(disk.f_frsize) >= reserve

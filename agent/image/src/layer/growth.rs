@@ -1,0 +1,78 @@
+//! How much may come of compressed bytes: a few kilobytes can hold zeros for hours.
+
+use std::cell::Cell;
+use std::io::{self, Read};
+use std::rc::Rc;
+
+use super::LayerError;
+
+/// Deflate can do no more. Zstd, xz and bzip2 can, which only somebody who wants to fill a disk makes use of.
+/// Small archives may: see [`MAY_GROW`].
+const MAX_GROWTH: u64 = 1032;
+/// What any archive may unpack to.
+const MAY_GROW: u64 = 1 << 30;
+
+/// Whether `total` bytes may come of `packed` ones.
+pub(super) fn check(packed: u64, total: u64) -> Result<(), LayerError> {
+    match total > packed.saturating_mul(MAX_GROWTH).max(MAY_GROW) {
+        true => Err(LayerError::Growth { packed, total }),
+        false => Ok(()),
+    }
+}
+
+/// What a decoder reads.
+pub(super) struct Packed<R> {
+    source: R,
+    count: Rc<Cell<u64>>,
+}
+
+impl<R: Read> Read for Packed<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.source.read(buffer)?;
+        self.count.set(self.count.get() + length as u64);
+        Ok(length)
+    }
+}
+
+/// What comes of a decoder, until that is too much.
+pub(super) struct Plain<D> {
+    decoder: D,
+    packed: Rc<Cell<u64>>,
+    total: u64,
+}
+
+impl<D: Read> Plain<D> {
+    pub(super) fn of<R: Read>(
+        source: R,
+        decoder: impl FnOnce(Packed<R>) -> io::Result<D>,
+    ) -> io::Result<Self> {
+        let packed = Rc::new(Cell::new(0));
+        let decoder = decoder(Packed { source, count: Rc::clone(&packed) })?;
+        Ok(Self { decoder, packed, total: 0 })
+    }
+}
+
+impl<D: Read> Read for Plain<D> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.decoder.read(buffer)?;
+        self.total += length as u64;
+        check(self.packed.get(), self.total).map_err(io::Error::other)?;
+        Ok(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::layer::decompress;
+
+    #[test]
+    fn a_small_archive_does_not_unpack_without_end() {
+        let frame = zstd::encode_all(&vec![0; 64 << 20][..], 1).unwrap();
+        let unpack = |frames| {
+            let packed = frame.repeat(frames);
+            std::io::copy(&mut decompress(&packed[..]).unwrap(), &mut std::io::sink())
+        };
+        assert_eq!(unpack(2).unwrap(), 128 << 20);
+        assert!(unpack(20).unwrap_err().to_string().contains("made to fill a disk"));
+    }
+}
