@@ -340,7 +340,8 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         Records::open(config.data_dir.join(name), spare)
             .with_context(|| format!("can't use {}", config.data_dir.join(name).display()))
     };
-    let statuses = StatusStore::new(records("agent", "agent")?, records("agent/tasks", "tasks")?);
+    let statuses = StatusStore::open(records("agent", "agent")?, records("agent/tasks", "tasks")?)
+        .context("can't read the tasks' statuses")?;
     let subnet = config.data_dir.join("agent/subnet");
     let fabric = Fabric::open(network.clone(), &subnet).await?;
     images.set_apart(fabric.apart());
@@ -360,7 +361,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         labels: config.labels.clone(),
         users: Users::of(config.userns_remap.as_deref())
             .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,
-        ports: Ports::open(&statuses).context("can't read the tasks' statuses")?,
+        ports: Ports::open(&statuses),
         volumes: Volumes::open(config.data_dir.join("volumes"))?,
         payloads: open_payloads(config)?,
         reports: Reports::default(),

@@ -12,6 +12,7 @@ mod handle;
 mod host;
 mod identity;
 mod lock;
+mod log;
 mod managers;
 mod membership;
 mod node;
@@ -30,7 +31,6 @@ mod trust;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser};
-use tracing_subscriber::EnvFilter;
 
 use config::Arguments;
 
@@ -72,15 +72,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     let ends_containers = arguments.end_containers;
     let config = arguments.resolve()?;
-    let filter = EnvFilter::try_new(&config.log)
-        .map_err(|error| anyhow::anyhow!("--log {:?} is no log filter: {error}", config.log))?;
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        // It would say there too that it can't write, and panic.
-        .log_internal_errors(false)
-        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
-        .init();
+    log::begin(&config.log)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let result = match ends_containers {
         true => runtime.block_on(daemon::end_containers(&config)),

@@ -152,7 +152,7 @@ impl Tasks {
             self.forget(&id);
         }
         // Before the workers: what they pick must not be what a service has just published.
-        if let Err(error) = self.node.statuses.save_assignments(&self.assigned.to_message()) {
+        if let Err(error) = self.node.statuses.save_assignments(self.assigned.to_message()) {
             tracing::warn!(%error, "can't keep the assignments on disk");
         }
         // Before anything is told to end: that leaves its files to the next.

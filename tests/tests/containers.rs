@@ -199,6 +199,14 @@ fn an_exec_ends_with_its_client() {
     }
     agent.must(&["exec", "-d", "box", "sleep", "500"]);
     assert_eq!(sleepers(), 1, "without a client it has none to end with");
+    // What carries its streams can outlive the container, and has none of its mounts.
+    let mounts = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
+    let own = mounts(&inspect(&agent, "box")["summary"]["state"]["pid"].to_string()).unwrap();
+    let inside = || {
+        let all = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
+        all.filter(|pid| mounts(&pid.to_string_lossy()).as_ref() == Some(&own)).count()
+    };
+    until("only the two commands have them", inside, |count| *count == 2);
     // A container made with -i is attached to with -i, and its input ends with who brought it.
     agent.must(&["create", "-i", "--name", "reader", "busybox", "cat"]);
     let mut child = Command::new(&ctl)

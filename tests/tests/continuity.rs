@@ -95,6 +95,51 @@ fn a_restart_by_hand_is_one_start_whatever_the_policy() {
 }
 
 #[test]
+fn a_kill_ends_one_that_its_policy_is_starting() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let command = "[ -e /ran ] && exec sleep 1000; touch /ran";
+    // They make a start take its time.
+    let volumes: Vec<String> = (0..500).map(|number| format!("--volume=/v{number}")).collect();
+    let mut run = vec!["run", "-d", "--name", "web", "--restart", "always"];
+    run.extend(volumes.iter().map(String::as_str));
+    agent.must(&[&run[..], &["busybox", "sh", "-c", command]].concat());
+    let starts = || agent.must(&["inspect", "--format", "{{.RestartCount}}", "web"]);
+    until("it is on its way up", starts, |count| count == "1\n");
+    agent.must(&["kill", "web"]);
+    assert_eq!(agent.must(&["ps", "-q"]), "");
+}
+
+#[test]
+fn volumes_in_each_other_do_not_fill_the_disk() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::prepare();
+    agent.limit_data("200m");
+    agent.restart();
+    agent.import_busybox();
+    // So many copies fit on the disk, but not beside what is to stay free.
+    let free =
+        Command::new("df").args(["-m", "--output=avail"]).arg(agent.dir().join("data")).output();
+    let free = String::from_utf8(free.unwrap().stdout).unwrap();
+    let copies = free.split_whitespace().last().unwrap().parse::<usize>().unwrap() - 6;
+    let places: Vec<String> = (1..=copies).map(|depth| "/v".repeat(depth)).collect();
+    let (last, all) = (places.last().unwrap(), places.join(" "));
+    let write = format!("mkdir -p {last} && yes | head -c 1048576 >{last}/file");
+    fs::create_dir(agent.dir().join("nest")).unwrap();
+    let _path =
+        agent.file("nest/Dockerfile", &format!("FROM busybox\nRUN {write}\nVOLUME {all}\n"));
+    agent.must(&["build", "-q", "-t", "nest", agent.dir().join("nest").to_str().unwrap()]);
+    let refused = agent.ctl(&["create", "nest", "true"]);
+    assert!(refused.stderr.contains("No space"), "{}", refused.stderr);
+}
+
+#[test]
 fn what_ends_while_the_agent_is_killed_does_not_run_again() {
     let _turn = turn();
     if skip() {
@@ -180,12 +225,16 @@ fn make(agent: &Agent, name: &str, delay: &str, options: &[&str]) {
     agent.must(&args.concat());
 }
 
-/// Ends the container of the service as a crash does.
-fn crash(agent: &Agent, name: &str) {
+fn pid_of_task(agent: &Agent, name: &str) -> String {
     let tasks: Value =
         serde_json::from_str(&agent.must(&["service", "ps", name, "--format", "api"])).unwrap();
     let runs = |task: &&Value| task["status"]["state"] == "TASK_STATE_RUNNING";
-    let pid = tasks.as_array().unwrap().iter().find(runs).unwrap()["status"]["pid"].to_string();
+    tasks.as_array().unwrap().iter().find(runs).unwrap()["status"]["pid"].to_string()
+}
+
+/// Ends the container of the service as a crash does.
+fn crash(agent: &Agent, name: &str) {
+    let pid = pid_of_task(agent, name);
     assert!(Command::new("kill").args(["-9", &pid]).status().unwrap().success());
 }
 
@@ -193,6 +242,27 @@ fn waits_for(agent: &Agent, name: &str, words: &str, times: usize) {
     let found = || said(agent, name);
     let is = |lines: &Vec<String>| lines.iter().filter(|line| *line == words).count() == times;
     until(&format!("{name} says {words:?} {times} times"), found, is);
+}
+
+#[test]
+fn an_agent_that_is_out_of_descriptors_for_a_while_loses_nothing() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    make(&agent, "db", "0s", &[]);
+    waits_for(&agent, "db", "start", 1);
+    let pid = pid_of_task(&agent, "db");
+    let limit = |soft: &str| {
+        let args = ["--pid", &agent.pid().to_string(), &format!("--nofile={soft}:")];
+        assert!(Command::new("prlimit").args(args).status().unwrap().success());
+    };
+    limit("3");
+    assert!(Command::new("kill").args(["-9", &pid]).status().unwrap().success());
+    until("it has felt that", || agent.log(), |log| log.matches("Too many open").count() > 5);
+    limit("4096");
+    waits_for(&agent, "db", "start kept own", 1);
 }
 
 #[test]

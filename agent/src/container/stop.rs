@@ -50,9 +50,8 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
     if let Err(error) = hook::run(node, id, "pre_stop", before, Some(grace.max(GRACE))).await {
         tracing::warn!(container.id = id, %error, "it is stopped all the same");
     }
-    let runtime = || (node.runtime.clone(), id.to_owned());
     if !grace.is_zero() && signal != Signal::SIGKILL as i32 {
-        let (runtime, id) = runtime();
+        let (runtime, id) = (node.runtime.clone(), id.to_owned());
         let asked = blocking(move || {
             runtime.signal(&id, signal)?;
             // A signal reaches nobody who is frozen.
@@ -64,9 +63,14 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
             return;
         }
     }
+    kill(node, id, ended).await;
+}
+
+/// Kills all in it until `ended` returns.
+pub(crate) async fn kill<F: Future<Output = ()>>(node: &Node, id: &str, ended: impl Fn() -> F) {
     // Again, should it be on its way up between two runs.
     loop {
-        let (runtime, name) = runtime();
+        let (runtime, name) = (node.runtime.clone(), id.to_owned());
         let killed = blocking(move || runtime.kill_all(&name)).await;
         if tokio::time::timeout(KILL_AGAIN, ended()).await.is_ok() {
             return;

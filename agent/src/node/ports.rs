@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
 use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -68,15 +67,15 @@ pub(crate) struct Ports {
 
 impl Ports {
     /// With what an agent before this one has given to tasks.
-    pub(crate) fn open(statuses: &StatusStore) -> io::Result<Self> {
+    pub(crate) fn open(statuses: &StatusStore) -> Self {
         let ports = Self::default();
-        for task in statuses.tasks()? {
+        for task in statuses.tasks() {
             let status = statuses.status(&task).unwrap_or_default();
             if !status.state().is_terminal() {
                 ports.keep(&task, status.ports);
             }
         }
-        Ok(ports)
+        ports
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {
@@ -292,13 +291,13 @@ mod tests {
             let folder = dir.path().join(name);
             crate::node::Records::open(folder.clone(), folder.join("spare")).unwrap()
         };
-        let statuses = StatusStore::new(records("own"), records("tasks"));
+        let statuses = StatusStore::open(records("own"), records("tasks")).unwrap();
         for (task, state) in [("runs", TaskState::Running), ("ended", TaskState::Failed)] {
             let ports = vec![port(32_768)];
             let status = TaskStatus { state: state.into(), ports, ..TaskStatus::default() };
             statuses.save_status(task, &status).unwrap();
         }
-        let ports = Ports::open(&statuses).unwrap();
+        let ports = Ports::open(&statuses);
         assert_eq!((ports.of("runs"), ports.of("ended")), (vec![port(32_768)], vec![]));
         ports.release("runs");
         assert_eq!(ports.of("runs"), vec![]);

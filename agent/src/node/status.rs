@@ -1,7 +1,12 @@
 //! What the agent keeps on disk: its assignments and each task's last status. An agent that
 //! starts anew goes on from there, with or without a manager in reach.
+//!
+//! The files are read once. From then on what counts is in memory: an agent that is out of room or of descriptors for a
+//! while must not take a task that it can't read or write of for one that it has never had.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use prost::Message;
 use shoal_proto::v1::{Assignments, TaskState, TaskStatus};
@@ -13,54 +18,118 @@ const ASSIGNMENTS: &str = "assignments";
 pub(crate) struct StatusStore {
     own: Records,
     tasks: Records,
+    has_lost_assignments: bool,
+    assignments: Mutex<Assignments>,
+    statuses: Mutex<BTreeMap<String, TaskStatus>>,
+    /// Tasks whose file is not as their status is. Held while one is written.
+    unsaved: Mutex<BTreeSet<String>>,
 }
 
 impl StatusStore {
-    pub(crate) fn new(own: Records, tasks: Records) -> Self {
-        Self { own, tasks }
+    /// # Errors
+    /// The folder of the tasks can't be read.
+    pub(crate) fn open(own: Records, tasks: Records) -> io::Result<Self> {
+        let assignments = own.read(ASSIGNMENTS).map(|bytes| read::<Assignments>(&bytes));
+        let status = |task: String| {
+            let status = read(&tasks.read(&task)?).unwrap_or_else(|| lost(&task));
+            Some((task, status))
+        };
+        Ok(Self {
+            has_lost_assignments: matches!(assignments, Some(None)),
+            assignments: Mutex::new(assignments.flatten().unwrap_or_default()),
+            statuses: Mutex::new(tasks.names()?.into_iter().filter_map(status).collect()),
+            unsaved: Mutex::default(),
+            own,
+            tasks,
+        })
     }
 
-    /// As of the last [`Self::save_assignments`]. What can't be read counts as nothing: the
+    /// As of the last [`Self::save_assignments`]. What could not be read counts as nothing: the
     /// manager tells everything again.
     pub(crate) fn assignments(&self) -> Assignments {
-        self.own.read(ASSIGNMENTS).and_then(|bytes| read(&bytes)).unwrap_or_default()
+        lock(&self.assignments).clone()
     }
 
-    /// There are some, and a power cut has left nothing that can be read.
+    /// There were some, and a power cut has left nothing that can be read.
     pub(crate) fn has_lost_assignments(&self) -> bool {
-        self.own.read(ASSIGNMENTS).is_some_and(|bytes| read::<Assignments>(&bytes).is_none())
+        self.has_lost_assignments
     }
 
-    pub(crate) fn save_assignments(&self, assignments: &Assignments) -> io::Result<()> {
-        self.own.save(ASSIGNMENTS, &assignments.encode_to_vec())
+    /// # Errors
+    /// They are not on disk; this agent knows them all the same.
+    pub(crate) fn save_assignments(&self, assignments: Assignments) -> io::Result<()> {
+        let bytes = assignments.encode_to_vec();
+        *lock(&self.assignments) = assignments;
+        self.own.save(ASSIGNMENTS, &bytes)
     }
 
     pub(crate) fn status(&self, task: &str) -> Option<TaskStatus> {
-        let bytes = self.tasks.read(task)?;
-        // Of one that is lost, its container tells whether it runs.
-        let lost = || {
-            let mut status = TaskStatus { container_id: task.to_owned(), ..TaskStatus::default() };
-            status.set_state(TaskState::Starting);
-            status
-        };
-        Some(read(&bytes).unwrap_or_else(lost))
+        lock(&self.statuses).get(task).cloned()
     }
 
+    /// Those that could not be saved before are saved with it.
+    ///
+    /// # Errors
+    /// One is not on disk; this agent knows it all the same.
     pub(crate) fn save_status(&self, task: &str, status: &TaskStatus) -> io::Result<()> {
-        self.tasks.save(task, &status.encode_to_vec())
+        let mut unsaved = lock(&self.unsaved);
+        lock(&self.statuses).insert(task.to_owned(), status.clone());
+        unsaved.insert(task.to_owned());
+        let mut saved = Ok(());
+        unsaved.retain(|task| {
+            let Some(status) = self.status(task) else { return false };
+            let one = self.tasks.save(task, &status.encode_to_vec());
+            one.map_err(|error| saved = Err(error)).is_err()
+        });
+        saved
     }
 
     pub(crate) fn forget(&self, task: &str) -> io::Result<()> {
+        let _writing = lock(&self.unsaved);
+        lock(&self.statuses).remove(task);
         self.tasks.remove(task)
     }
 
     /// Tasks that a status is kept of.
-    pub(crate) fn tasks(&self) -> io::Result<Vec<String>> {
-        Ok(self.tasks.names()?.into_iter().collect())
+    pub(crate) fn tasks(&self) -> Vec<String> {
+        lock(&self.statuses).keys().cloned().collect()
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Of a task whose status is lost, its container tells whether it runs.
+fn lost(task: &str) -> TaskStatus {
+    let mut status = TaskStatus { container_id: task.to_owned(), ..TaskStatus::default() };
+    status.set_state(TaskState::Starting);
+    status
 }
 
 /// None of what a power cut has emptied: each message says something.
 fn read<M: Message + Default>(bytes: &[u8]) -> Option<M> {
     (!bytes.is_empty()).then(|| M::decode(bytes).ok()).flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn what_cant_be_saved_is_known_and_saved_later() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, away) = (dir.path().join("records"), dir.path().join("away"));
+        let records = |name| Records::open(folder.join(name), folder.join("spare")).unwrap();
+        let open = || StatusStore::open(records("own"), records("tasks")).unwrap();
+        let (store, status) = (open(), TaskStatus { lineage: 7, ..TaskStatus::default() });
+        fs::rename(&folder, &away).unwrap();
+        store.save_status("a", &status).unwrap_err();
+        assert_eq!(store.status("a").as_ref(), Some(&status));
+        fs::rename(&away, &folder).unwrap();
+        store.save_status("b", &status).unwrap();
+        assert_eq!(open().status("a"), Some(status));
+    }
 }

@@ -38,6 +38,9 @@ const STRANGERS_CALLS: usize = 2;
 /// What a connection costs his host ([`shoal_core::rate`]), and one that he has made more calls by.
 const A_STRANGER: Duration = Duration::from_millis(10);
 const TOO_MANY_CALLS: Duration = Duration::from_secs(1);
+/// Those that come with that, and what each beyond them costs.
+const USUAL_BYTES: usize = 2 << 10;
+const A_FURTHER_BYTE: Duration = Duration::from_micros(20);
 
 /// Of one worker, which needs a handful: for its session, for layers, for the registry.
 const WORKERS_EACH: usize = 32;
@@ -63,6 +66,20 @@ struct Stranger {
     until: Pin<Box<Timeout<WaitForCancellationFutureOwned>>>,
     /// Bytes that he may still send.
     room: usize,
+    /// Who is told what he has sent, and from where.
+    of: (Strangers, IpAddr),
+}
+
+/// Frames that are no calls are work as well (RFC 9113, section 10.5).
+impl Drop for Stranger {
+    fn drop(&mut self) {
+        let (Strangers(present), from) = &self.of;
+        let more = (STRANGERS_BYTES - self.room).saturating_sub(USUAL_BYTES);
+        let cost = A_FURTHER_BYTE * u32::try_from(more).unwrap_or(u32::MAX);
+        let mut present = present.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = present.origin.elapsed();
+        present.allowances.spend(host(*from), cost, now);
+    }
 }
 
 /// Those that there are. Clones share them.
@@ -98,7 +115,8 @@ impl Strangers {
         present.calls.retain(|_, (place, _)| !place.is_cancelled());
         present.calls.insert(from, (place.clone(), 0));
         let until = tokio::time::timeout(STRANGERS_STAY, place.clone().cancelled_owned());
-        Some(Stranger { _place: place.drop_guard(), until: Box::pin(until), room: STRANGERS_BYTES })
+        let (until, of) = (Box::pin(until), (self.clone(), from.ip()));
+        Some(Stranger { _place: place.drop_guard(), until, room: STRANGERS_BYTES, of })
     }
 
     /// Counts a call. With one too many his connection ends: a refusal costs more than to ask again.
@@ -229,7 +247,10 @@ impl AsyncRead for Connection {
         if let Some(stranger) = &mut self.stranger {
             match stranger.room.checked_sub(buffer.filled().len() - before) {
                 Some(room) => stranger.room = room,
-                None => return Poll::Ready(Err(io::ErrorKind::QuotaExceeded.into())),
+                None => {
+                    stranger.room = 0;
+                    return Poll::Ready(Err(io::ErrorKind::QuotaExceeded.into()));
+                }
             }
         }
         read
@@ -316,6 +337,13 @@ mod tests {
         }
         let _joins = strangers.admit(honest).unwrap();
         assert!(strangers.may_call(honest));
+    }
+
+    #[tokio::test]
+    async fn who_sends_all_that_he_may_again_and_again_has_to_wait() {
+        let (strangers, greedy) = (Strangers::default(), SocketAddr::from(([192, 0, 2, 1], 1)));
+        let send = || strangers.admit(greedy).map(|mut stranger| stranger.room = 0);
+        assert!(std::iter::from_fn(send).take(100).count() < 20);
     }
 
     #[tokio::test]

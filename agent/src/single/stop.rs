@@ -97,7 +97,9 @@ impl Singles {
             single.run().end(Ending::Stop);
         }
         if is_between_runs {
-            single.until(|_| !single.is_up()).await;
+            // It may be on its way up.
+            let ended = || async { drop(single.until(|_| !single.is_up()).await) };
+            container::kill(self.node(), &single.id, ended).await;
             return Ok(());
         }
         let sent = container::send_signal(self.node(), &single.id, number);

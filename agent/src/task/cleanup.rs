@@ -134,8 +134,7 @@ pub(crate) async fn collect_garbage(
     let (volumes, running) = (node.clone(), running.clone());
     let released = tokio::task::spawn_blocking(move || volumes.volumes.release_others(&running));
     note("", "mounts of volumes", released.await);
-    let mut forgotten: BTreeSet<String> =
-        node.statuses.tasks().unwrap_or_default().into_iter().collect();
+    let mut forgotten: BTreeSet<String> = node.statuses.tasks().into_iter().collect();
     forgotten.extend(names_in(&node.data_dir.join("logs")));
     for id in forgotten.iter().filter(|id| !known.contains(*id)) {
         forget(node, id).await;

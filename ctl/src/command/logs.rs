@@ -159,13 +159,14 @@ fn print(entry: &LogEntry, args: &LogArgs, details: &Details) -> io::Result<()> 
             line.extend(format!("{name} | ").bytes());
         }
     }
-    let mut line = shown(entry, line, args.timestamps, details.get(&entry.service_name));
-    line.push(b'\n');
-    write(entry.stream(), &line)
+    let head = before(entry, line, args.timestamps, details.get(&entry.service_name));
+    // A node can put several lines in one entry: none of them is to pass for another task's.
+    let mut lines = entry.line.split(|byte| *byte == b'\n');
+    lines.try_for_each(|line| write(entry.stream(), &[&head, line, b"\n"].concat()))
 }
 
-/// An entry behind what stands before it, without the end of the line.
-pub(super) fn shown(
+/// What stands before an entry's text.
+pub(super) fn before(
     entry: &LogEntry,
     head: Vec<u8>,
     timestamps: bool,
@@ -178,7 +179,6 @@ pub(super) fn shown(
     if let Some(details) = details {
         line.extend(format!("{details} ").bytes());
     }
-    line.extend_from_slice(&entry.line);
     line
 }
 

@@ -27,6 +27,12 @@ const MAX_COLLECTED: usize = 128 << 10;
 /// Bytes that a pipe can be made to hold (pipe(7), fs.pipe-max-size).
 const LARGEST_PIPE: usize = 1 << 20;
 
+/// The container's namespaces that this process enters to make the command.
+const ENTERED: CloneFlags = CloneFlags::CLONE_NEWNS
+    .union(CloneFlags::CLONE_NEWUTS)
+    .union(CloneFlags::CLONE_NEWIPC)
+    .union(CloneFlags::CLONE_NEWNET);
+
 /// Never returns: this process is a fork of the shim, made for one exec.
 pub(super) fn run(
     settings: &Settings,
@@ -166,6 +172,10 @@ fn exec(
                 ExecMode::Attach => connection.try_clone().ok(),
                 ExecMode::Collect | ExecMode::Detach => None,
             };
+            // A client that does not read keeps this process beyond the container's end, and must not keep its mounts.
+            // Where the shim has gone, the parent is the host's first process.
+            let parent = Process::find(nix::unistd::getppid().as_raw());
+            let _ = parent.map(|parent| setns(&parent, ENTERED));
             carry(running, &request, client)?;
             Ok(None)
         }
@@ -255,11 +265,7 @@ struct Entered<'a> {
 fn enter<'a>(settings: &Settings, init: &'a Process) -> Result<Entered<'a>, String> {
     settings.enter_v1_groups()?;
     let cgroup = settings.open_cgroup_of(init.pid())?;
-    let namespaces = CloneFlags::CLONE_NEWNS
-        | CloneFlags::CLONE_NEWUTS
-        | CloneFlags::CLONE_NEWIPC
-        | CloneFlags::CLONE_NEWNET;
-    setns(init, namespaces).map_err(|error| format!("enter the container: {error}"))?;
+    setns(init, ENTERED).map_err(|error| format!("enter the container: {error}"))?;
     Ok(Entered { init, cgroup })
 }
 

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 
 use super::look;
 use crate::client::Client;
-use crate::command::logs::{attributes, shown, tail, write};
+use crate::command::logs::{attributes, before, tail, write};
 use crate::resume::{GAP, Place, Resume, ask_again, is_broken};
 use crate::{output, when};
 
@@ -133,9 +133,10 @@ impl Before {
             _ => {}
         }
         let mut line = match is_rest {
-            true => entry.line.clone(),
-            false => shown(entry, Vec::new(), timestamps, details),
+            true => Vec::new(),
+            false => before(entry, Vec::new(), timestamps, details),
         };
+        line.extend_from_slice(&entry.line);
         match entry.unfinished {
             true => self.open = Some(entry.stream()),
             false => line.push(b'\n'),
