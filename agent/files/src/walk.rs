@@ -162,21 +162,24 @@ fn size(name: &OsStr) -> usize {
 /// The first names after one that have room, one at least, in order; and whether these are all. A folder with
 /// more is read several times.
 fn names(folder: &Folder, after: &OsStr, room: usize) -> io::Result<(Vec<OsString>, bool)> {
-    let (mut names, mut taken, mut is_all) = (BinaryHeap::new(), 0, true);
+    let (mut names, mut taken) = (BinaryHeap::new(), 0);
+    // The first that there was no room for. A shorter one behind it is no more among them: those between would be lost.
+    let mut left: Option<OsString> = None;
     for entry in Dir::read_from(folder)? {
         let entry = entry?;
         let name = OsStr::from_bytes(entry.file_name().to_bytes());
-        if name == "." || name == ".." || name <= after {
+        let is_behind = left.as_deref().is_some_and(|left| name >= left);
+        if name == "." || name == ".." || name <= after || is_behind {
             continue;
         }
         taken += size(name);
         names.push(name.to_owned());
         while taken > room && names.len() > 1 {
-            taken -= names.pop().map_or(0, |last| size(&last));
-            is_all = false;
+            left = names.pop();
+            taken -= left.as_deref().map_or(0, size);
         }
     }
-    Ok((names.into_sorted_vec(), is_all))
+    Ok((names.into_sorted_vec(), left.is_none()))
 }
 
 /// None for what is not there, or is no folder any more.
@@ -329,6 +332,19 @@ mod tests {
             }
             assert!(most <= room, "{most} bytes of names were held");
             assert_eq!(paths(Walk::within(&top, room)), all);
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn all_is_met_whatever_the_names_and_the_room(
+            files in proptest::collection::btree_set("[a-c]{1,60}(/[a-c]{1,60}){0,2}", 0..40),
+            room in 0..3000_usize,
+        ) {
+            let dir = tempfile::tempdir().unwrap();
+            files.iter().for_each(|path| fs::create_dir_all(dir.path().join(path)).unwrap());
+            let top = Folder::at(dir.path()).unwrap();
+            assert_eq!(paths(Walk::within(&top, room)), paths(Walk::new(&top)));
         }
     }
 
