@@ -103,12 +103,14 @@ fn a_kill_ends_one_that_its_policy_is_starting() {
     let agent = start();
     let command = "[ -e /ran ] && exec sleep 1000; touch /ran";
     // They make a start take its time.
-    let volumes: Vec<String> = (0..500).map(|number| format!("--volume=/v{number}")).collect();
+    let volumes: Vec<String> = (0..1000).map(|number| format!("--volume=/v{number}")).collect();
     let mut run = vec!["run", "-d", "--name", "web", "--restart", "always"];
     run.extend(volumes.iter().map(String::as_str));
     agent.must(&[&run[..], &["busybox", "sh", "-c", command]].concat());
-    let starts = || agent.must(&["inspect", "--format", "{{.RestartCount}}", "web"]);
-    until("it is on its way up", starts, |count| count == "1\n");
+    let is_there = |log: &String| log.contains("to=\"CONTAINER_STATUS_RESTARTING");
+    until("it has ended", || agent.log(), is_there);
+    // The policy's first wait is over then.
+    std::thread::sleep(std::time::Duration::from_millis(150));
     agent.must(&["kill", "web"]);
     assert_eq!(agent.must(&["ps", "-q"]), "");
 }

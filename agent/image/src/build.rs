@@ -32,6 +32,7 @@ mod files;
 mod filter;
 mod find;
 mod gate;
+mod git;
 mod hashes;
 mod key;
 mod lay;

@@ -17,8 +17,9 @@ use super::context::Opened;
 use super::early::Coming;
 use super::error::{BuildError, CopyError, at};
 use super::exchange::Told;
-use super::fetch::{self, Repository};
+use super::fetch;
 use super::files::{Files, Layer};
+use super::git::{self, Repository};
 use super::lay::{Done, Mason};
 use super::owner;
 use super::plan::{self, Manner};
@@ -295,7 +296,7 @@ impl<'a> Work<'a> {
                 }
                 let keep_git = add.keep_git_dir.unwrap_or(false);
                 let _turn = self.solver.fetches.acquire().await;
-                let cloned = fetch::clone(store, &repository, keep_git, reach).await;
+                let cloned = git::clone(store, &repository, keep_git, reach).await;
                 sources.push(all_of(cloned.map_err(failed)?));
                 fetched += 1;
                 continue;
