@@ -4,8 +4,9 @@ mod presence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
+use std::time::Duration;
 
-use shoal_proto::time::{system_time, timestamp};
+use shoal_proto::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::{NodeAvailability, NodeRole, NodeState, RemovedNode, TaskState};
 
 use crate::context::Context;
@@ -200,6 +201,16 @@ pub fn raft_id(bits: u128) -> NonZeroU64 {
     NonZeroU64::MIN.saturating_add((bits as u64 & (u64::MAX >> 1)).max(1))
 }
 
+/// How long a certificate that a node has now may be good for: it may be of before `--cert-expiry` was shortened.
+#[must_use]
+pub fn longest_validity(store: &Store) -> Duration {
+    let former = store.cluster().and_then(|cluster| cluster.state.former_validity);
+    former
+        .as_ref()
+        .map_or(Duration::ZERO, std_duration)
+        .max(Settings::of(store).certificate_validity)
+}
+
 /// Its certificate may be good for a while yet: nobody is to accept it. Two removals at the same time
 /// meet here, so that one sees what the other has left.
 fn note_removed(store: &Store, node: &Node, context: &Context<'_>, changes: &mut Changes) {
@@ -209,7 +220,7 @@ fn note_removed(store: &Store, node: &Node, context: &Context<'_>, changes: &mut
         removed.until.as_ref().is_some_and(|until| system_time(until) > context.now)
     };
     new.state.removed.retain(good);
-    let until = context.now + Settings::of(store).certificate_validity;
+    let until = context.now + longest_validity(store);
     let until = Some(timestamp(until));
     new.state.removed.push(RemovedNode { id: node.id.to_string(), until });
     changes.update(context, new);

@@ -3,9 +3,10 @@
 use std::pin::Pin;
 use std::time::SystemTime;
 
+use shoal_core::node::longest_validity;
 use shoal_core::settings::Settings;
 use shoal_core::store::{Cluster, Store};
-use shoal_proto::time::std_duration;
+use shoal_proto::time::{proto_duration, std_duration};
 use shoal_proto::v1::{
     BackupPart, ClusterState, GetClusterResponse, GetUnlockKeyResponse, RootCa, RotateCaRequest,
     RotateCaResponse, UpdateClusterRequest, UpdateClusterResponse,
@@ -83,6 +84,9 @@ impl Api {
                         *to = std_duration(from);
                     }
                 };
+                if request.certificate_validity.is_some() {
+                    state.former_validity = Some(proto_duration(longest_validity(store)));
+                }
                 set(&mut settings.node_down_after, &request.node_down_after);
                 set(&mut settings.certificate_validity, &request.certificate_validity);
                 set(&mut settings.fencing_lease, &request.fencing_lease);

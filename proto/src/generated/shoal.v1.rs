@@ -3389,6 +3389,9 @@ pub struct ClusterState {
     /// them or a backup had. The managers of an earlier epoch are managers no more.
     #[prost(uint64, tag = "10")]
     pub epoch: u64,
+    /// The longest that certificates were good for by an earlier setting: some may be still.
+    #[prost(message, optional, tag = "11")]
+    pub former_validity: ::core::option::Option<::prost_types::Duration>,
 }
 impl ::prost::Name for ClusterState {
     const NAME: &'static str = "ClusterState";

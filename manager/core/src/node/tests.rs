@@ -54,6 +54,24 @@ fn a_node_goes_when_it_is_down_or_by_force_and_its_tasks_with_it() {
     assert_eq!((cluster.store.nodes().count(), cluster.store.tasks().count()), (0, 0));
 }
 
+#[test]
+fn a_node_is_refused_as_long_as_a_certificate_of_an_earlier_setting_is_good() {
+    let (mut cluster, year) = (Cluster::default(), Duration::from_hours(365 * 24));
+    let former_validity = Some(shoal_proto::time::proto_duration(year));
+    let state = ClusterState { former_validity, ..ClusterState::default() };
+    cluster.put(store::Cluster { meta: Meta::default(), state });
+    cluster.put(node(1));
+    let (now, changes) = cluster.propose(|store, context, changes| {
+        remove(store, by_name(store, "node-1"), true, context, changes).unwrap();
+        context.now
+    });
+    cluster.apply(changes);
+    assert_eq!(
+        cluster.store.cluster().unwrap().state.removed[0].until,
+        Some(timestamp(now + year))
+    );
+}
+
 /// So many managers, of which the ones named are down, and a worker: node 9.
 fn managers(count: u128, down: &[u128]) -> Cluster {
     let mut cluster = Cluster::default();
