@@ -118,6 +118,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     }
     tokio::spawn(registry::serve_socket(registry.clone(), own_registry, stop.clone()));
     open_registry(&config, &registry, &node, &address, &stop).await?;
+    let keeper = node.clone();
+    tokio::spawn(async move { keeper.statuses.catch_up().await });
     tasks.resume().await;
     singles.resume().await;
     // Who has asked meanwhile has waited: what is made now would have been taken for an earlier agent's.

@@ -182,6 +182,7 @@ impl ImageStore {
                 report: report.clone(),
                 stop: Stop::default(),
                 turns: Arc::clone(&turns),
+                hashing: Arc::new(Semaphore::new(at_work)),
                 begun: Semaphore::new(4 * at_work + FETCHES),
                 layers: Arc::default(),
                 fetches: Semaphore::new(FETCHES),

@@ -167,11 +167,11 @@ async fn pull(
         plan.manifest.layers.iter().map(|l| Row::new(l.digest.clone(), l.size)).collect();
     let rows = board.rows.get_or_init(|| rows);
     let wanted = plan.manifest.layers.iter().zip(&diff_ids).zip(rows);
-    let fetched =
-        try_join_all(wanted.map(|((blob, diff_id), row)| {
-            layer::fetch(&store, &supply, &name, blob, diff_id, row)
-        }))
-        .await;
+    let queue = Arc::default();
+    let fetched = try_join_all(wanted.map(|((blob, diff_id), row)| {
+        layer::fetch(&store, &supply, &queue, &name, blob, diff_id, row)
+    }))
+    .await;
     if matches!(fetched, Err(ImageError::DiskFull { .. })) {
         // Those that have come take the room that is missing.
         store.content.wait_no_more(&diff_ids);

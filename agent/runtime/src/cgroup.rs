@@ -67,6 +67,8 @@ const CONTROLLERS: [&str; 11] = [
 ];
 /// For deleting a group whose processes are still being reaped.
 const BUSY_PATIENCE: Duration = Duration::from_secs(5);
+/// For all processes to stand still.
+const FREEZE_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Cgroups {
     /// Finds what is mounted. `parent` is the group, from each hierarchy's root, that all
@@ -292,14 +294,35 @@ impl Group {
         })
     }
 
-    /// Stops or lets go all processes of the group.
+    /// Stops or lets go all processes of the group. One that is in a long system call works on until that is over:
+    /// where not all stand still in time, none does.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<(), RuntimeError> {
         let Some((file, word, other)) = self.freezer() else {
             let why = "this host has no cgroup freezer: containers can't be paused";
             return Err(RuntimeError::Invalid(why.to_owned()));
         };
-        let wanted = if frozen { word } else { other };
-        fs::write(&file, wanted).map_err(RuntimeError::io("write", &file))
+        let say = |word| fs::write(&file, word).map_err(RuntimeError::io("write", &file));
+        if !frozen {
+            return say(other);
+        }
+        // v2 tells it in another file (kernel's cgroup-v2.rst, "cgroup.freeze").
+        let (told, done) = match word {
+            "1" => (file.with_file_name("cgroup.events"), "frozen 1"),
+            _ => (file.clone(), word),
+        };
+        let (until, mut pause) = (Instant::now() + FREEZE_PATIENCE, Duration::from_micros(100));
+        while Instant::now() < until {
+            // Again: v1 can miss a process that has just been made.
+            say(word)?;
+            if fs::read_to_string(&told).is_ok_and(|text| text.lines().any(|line| line == done)) {
+                return Ok(());
+            }
+            std::thread::sleep(pause);
+            pause = (pause * 2).min(Duration::from_millis(50));
+        }
+        say(other)?;
+        let why = "it can't be paused now: one of its processes does not come back from the kernel";
+        Err(RuntimeError::Invalid(why.to_owned()))
     }
 
     pub(crate) fn is_frozen(&self) -> bool {

@@ -113,6 +113,8 @@ struct Image {
     layers: Vec<Folder>,
     /// The folder that was asked for last, in those that have it.
     open: (PathBuf, Vec<Folder>),
+    /// For the root and each name of that one's path, the numbers of the layers that are seen there.
+    seen: Vec<Vec<usize>>,
 }
 
 impl Image {
@@ -121,16 +123,43 @@ impl Image {
             layers.iter().map(|layer| Folder::at(layer)).collect::<io::Result<Vec<_>>>()?;
         let top =
             layers.iter().map(|layer| layer.plain(Path::new(""))).collect::<Result<_, _>>()?;
-        Ok(Self { layers, open: (PathBuf::new(), top) })
+        let seen = vec![(0..layers.len()).collect()];
+        Ok(Self { layers, open: (PathBuf::new(), top), seen })
     }
 
     /// A folder in the layers that have it, the topmost first.
     fn folders(&mut self, path: &Path) -> &[Folder] {
         if self.open.0 != path {
-            let there = self.layers.iter().filter_map(|layer| layer.plain(path).ok());
+            let common = path.iter().zip(&self.open.0).take_while(|(a, b)| a == b).count();
+            self.seen.truncate(common + 1);
+            let mut inner: PathBuf = path.iter().take(common).collect();
+            for name in path.iter().skip(common) {
+                inner.push(name);
+                self.seen.push(self.seen_at(&inner));
+            }
+            let seen = self.seen.last().into_iter().flatten();
+            let there = seen.filter_map(|layer| self.layers[*layer].plain(path).ok());
             self.open = (path.to_owned(), there.collect());
         }
         &self.open.1
+    }
+
+    /// Those of its parent's layers that have a folder, down to the first that hides the others.
+    fn seen_at(&self, path: &Path) -> Vec<usize> {
+        let mut seen = Vec::new();
+        for &layer in self.seen.last().into_iter().flatten() {
+            match self.layers[layer].plain(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(_) => break,
+                Ok(folder) => {
+                    seen.push(layer);
+                    if is_opaque(&folder) {
+                        break;
+                    }
+                }
+            }
+        }
+        seen
     }
 
     fn has(&mut self, path: &Path) -> bool {
@@ -222,6 +251,22 @@ mod tests {
             ('C', "/etc/app/sub"),
             ('D', "/etc/app/sub/old"),
         ]);
+    }
+
+    #[test]
+    fn what_a_layer_hides_is_not_the_images() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path);
+        for layer in ["upper", "top", "bottom"] {
+            fs::create_dir_all(at(layer).join("p/q")).unwrap();
+        }
+        fs::create_dir(at("between")).unwrap();
+        for file in ["upper/p/q/old", "between/p", "bottom/p/q/old"] {
+            fs::write(at(file), "").unwrap();
+        }
+        let (lower, upper) = (["top", "between", "bottom"].map(at).into(), at("upper"));
+        let rootfs = Rootfs::Overlay { lower, upper, work: at("work"), is_volatile: false };
+        assert_eq!(diff(&rootfs).unwrap().last(), Some(&('A', "/p/q/old".into())));
     }
 
     #[test]

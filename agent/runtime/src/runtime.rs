@@ -148,10 +148,10 @@ impl Runtime {
         }
     }
 
-    /// Stops all its processes where they are, or lets them go on.
+    /// Stops all its processes where they are, and blocks until they stand still; or lets them go on.
     ///
     /// # Errors
-    /// The host can't, or the container is not there.
+    /// The host can't, one does not stand still in time, or the container is not there.
     pub fn pause(&self, id: &str, paused: bool) -> Result<(), RuntimeError> {
         self.check_exists(id)?;
         self.group(id).freeze(paused)

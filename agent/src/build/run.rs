@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
@@ -82,9 +83,17 @@ impl Commands {
 
     /// Ends a container if it runs. From then on its files are nobody's, and no secret of its is in memory.
     async fn end(&self, id: &str) {
-        let (runtime, name) = (self.node().runtime.clone(), id.to_owned());
-        if let Err(error) = container::blocking(move || runtime.delete(&name)).await {
+        loop {
+            let (runtime, name) = (self.node().runtime.clone(), id.to_owned());
+            let Err(error) = container::blocking(move || runtime.delete(&name)).await else {
+                break;
+            };
             tracing::warn!(container.id = id, %error, "a build's container stays");
+            // A system call goes on after the kill, and writes to the caches that the command has.
+            if self.node().runtime.processes(id).is_empty() {
+                break;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
         take_away(&self.node().payloads.task_dir(id));
     }

@@ -7,13 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use prost::Message;
 use shoal_proto::v1::{Assignments, TaskState, TaskStatus};
+use tokio::sync::Notify;
 
 use super::Records;
 
 const ASSIGNMENTS: &str = "assignments";
+/// Between two tries to save.
+const AGAIN: Duration = Duration::from_millis(200);
 
 pub(crate) struct StatusStore {
     own: Records,
@@ -21,8 +25,17 @@ pub(crate) struct StatusStore {
     has_lost_assignments: bool,
     assignments: Mutex<Assignments>,
     statuses: Mutex<BTreeMap<String, TaskStatus>>,
-    /// Tasks whose file is not as their status is. Held while one is written.
-    unsaved: Mutex<BTreeSet<String>>,
+    /// Held while a file is written.
+    unsaved: Mutex<Unsaved>,
+    /// Something could not be saved.
+    failed: Notify,
+}
+
+/// What is not on disk as it is in memory.
+#[derive(Default)]
+struct Unsaved {
+    assignments: bool,
+    tasks: BTreeSet<String>,
 }
 
 impl StatusStore {
@@ -39,6 +52,7 @@ impl StatusStore {
             assignments: Mutex::new(assignments.flatten().unwrap_or_default()),
             statuses: Mutex::new(tasks.names()?.into_iter().filter_map(status).collect()),
             unsaved: Mutex::default(),
+            failed: Notify::new(),
             own,
             tasks,
         })
@@ -58,30 +72,46 @@ impl StatusStore {
     /// # Errors
     /// They are not on disk; this agent knows them all the same.
     pub(crate) fn save_assignments(&self, assignments: Assignments) -> io::Result<()> {
-        let bytes = assignments.encode_to_vec();
         *lock(&self.assignments) = assignments;
-        self.own.save(ASSIGNMENTS, &bytes)
+        lock(&self.unsaved).assignments = true;
+        self.save()
     }
 
     pub(crate) fn status(&self, task: &str) -> Option<TaskStatus> {
         lock(&self.statuses).get(task).cloned()
     }
 
-    /// Those that could not be saved before are saved with it.
-    ///
     /// # Errors
-    /// One is not on disk; this agent knows it all the same.
+    /// It is not on disk; this agent knows it all the same.
     pub(crate) fn save_status(&self, task: &str, status: &TaskStatus) -> io::Result<()> {
-        let mut unsaved = lock(&self.unsaved);
         lock(&self.statuses).insert(task.to_owned(), status.clone());
-        unsaved.insert(task.to_owned());
-        let mut saved = Ok(());
-        unsaved.retain(|task| {
-            let Some(status) = self.status(task) else { return false };
-            let one = self.tasks.save(task, &status.encode_to_vec());
-            one.map_err(|error| saved = Err(error)).is_err()
+        lock(&self.unsaved).tasks.insert(task.to_owned());
+        self.save()
+    }
+
+    /// Saves what could not be, as soon as it can. Never ends.
+    pub(crate) async fn catch_up(&self) {
+        loop {
+            self.failed.notified().await;
+            tokio::time::sleep(AGAIN).await;
+            // Who has met the error first has told it.
+            let _ = self.save();
+        }
+    }
+
+    /// Writes all that is not on disk yet.
+    fn save(&self) -> io::Result<()> {
+        let (mut unsaved, mut saved) = (lock(&self.unsaved), Ok(()));
+        let mut fails = |one: io::Result<()>| one.map_err(|error| saved = Err(error)).is_err();
+        if unsaved.assignments {
+            let bytes = lock(&self.assignments).encode_to_vec();
+            unsaved.assignments = fails(self.own.save(ASSIGNMENTS, &bytes));
+        }
+        unsaved.tasks.retain(|task| {
+            let status = self.status(task);
+            status.is_some_and(|status| fails(self.tasks.save(task, &status.encode_to_vec())))
         });
-        saved
+        saved.inspect_err(|_| self.failed.notify_one())
     }
 
     pub(crate) fn forget(&self, task: &str) -> io::Result<()> {
@@ -118,8 +148,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn what_cant_be_saved_is_known_and_saved_later() {
+    #[tokio::test]
+    async fn what_cant_be_saved_is_known_and_saved_later() {
         let dir = tempfile::tempdir().unwrap();
         let (folder, away) = (dir.path().join("records"), dir.path().join("away"));
         let records = |name| Records::open(folder.join(name), folder.join("spare")).unwrap();
@@ -129,7 +159,7 @@ mod tests {
         store.save_status("a", &status).unwrap_err();
         assert_eq!(store.status("a").as_ref(), Some(&status));
         fs::rename(&away, &folder).unwrap();
-        store.save_status("b", &status).unwrap();
+        let _ = tokio::time::timeout(2 * AGAIN, store.catch_up()).await;
         assert_eq!(open().status("a"), Some(status));
     }
 }

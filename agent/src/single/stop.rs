@@ -107,7 +107,14 @@ impl Singles {
         self.note(single, "kill", &[("signal", number.to_string())]);
         if number == Signal::SIGKILL as i32 {
             // As Docker does: whoever starts it next would find that it runs.
-            let _ = tokio::time::timeout(KILL_PATIENCE, single.until(|_| !single.is_up())).await;
+            let run = single.run();
+            let is_over = |_: &_| !single.is_up() || !Arc::ptr_eq(&run, &single.run());
+            if tokio::time::timeout(KILL_PATIENCE, single.until(is_over)).await.is_err() {
+                return Err(SingleError::Failed(format!(
+                    "container {} was killed, and has not ended yet: `ctl wait` tells when it has",
+                    single.name()
+                )));
+            }
         }
         Ok(())
     }
@@ -132,9 +139,8 @@ impl Singles {
         if single.state().status() != from {
             return Err(refused());
         }
-        self.node()
-            .runtime
-            .pause(&single.id, paused)
+        // Not as a task of its own: it would go on when its client has gone, and nobody would record that.
+        tokio::task::block_in_place(|| self.node().runtime.pause(&single.id, paused))
             .map_err(|error| SingleError::Failed(error.to_string()))?;
         self.change_state(single, |state| {
             // It may have ended meanwhile.

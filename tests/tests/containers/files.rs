@@ -140,6 +140,24 @@ fn files_of_every_kind_go_in_and_out() {
 }
 
 #[test]
+fn a_file_that_an_archive_names_twice_is_there() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    agent.must(&["run", "-d", "--name", "box", "busybox", "sleep", "600"]);
+    let _path = agent.file("twice", "text");
+    // The second is a link to the first.
+    let tar = Command::new("tar").arg("-cC").arg(agent.dir()).args(["twice", "twice"]).output();
+    assert!(unpack(&agent, &tar.unwrap().stdout, "box:/tmp").status.success());
+    assert_eq!(
+        agent.must(&["exec", "box", "sh", "-c", "ls -A /tmp; cat /tmp/twice"]),
+        "twice\ntext"
+    );
+}
+
+#[test]
 fn a_container_that_does_not_run_has_its_mounts_for_a_copy() {
     let _turn = turn();
     if skip() {

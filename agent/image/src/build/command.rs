@@ -237,10 +237,15 @@ impl Work<'_> {
         inputs: &mut Inputs,
         place: &Place,
     ) -> Result<(), BuildError> {
+        // All that is said of it counts, but what the files are called that are known by their digests.
+        let mut said = mount.clone();
+        if let Mount::Bind { from, .. } | Mount::Cache { from, .. } = &mut said {
+            *from = None;
+        }
+        inputs.about.push(format!("{said:?}").into());
         match mount {
             Mount::Bind { from, source, target, writable } => {
                 let (files, part) = self.part(from.as_deref(), source, place).await?;
-                inputs.about.push(json!(["bind", part, target, writable]));
                 inputs.all.push(Input::Files { files, part, target, writable });
             }
             Mount::Cache { id, sharing, from, source, target, writable, owner } => {
@@ -254,7 +259,7 @@ impl Work<'_> {
                     None => None,
                 };
                 let begins_with = from.as_ref().map(|(_, part)| part);
-                inputs.about.push(json!(["cache", target, id, begins_with]));
+                inputs.about.push(json!([id, begins_with]));
                 let sharing = match sharing {
                     Shared::Shared => Sharing::Shared,
                     Shared::Private => Sharing::Private,
@@ -264,7 +269,6 @@ impl Work<'_> {
                 inputs.all.push(Input::Cache { name: id, sharing, target, writable, like, from });
             }
             Mount::Tmpfs { target, size } => {
-                inputs.about.push(json!(["tmpfs", target]));
                 let source = MountSource::Memory { size: size.unwrap_or(0) };
                 inputs.all.push(Input::Other(CommandMount { target, source }));
             }
@@ -278,7 +282,7 @@ impl Work<'_> {
                 }
                 let own = self.solver.spec.secrets.iter().find(|secret| secret.id == id);
                 // Who has none does not get what was made with one.
-                inputs.about.push(json!(["secret", id, target, variable, own.is_some()]));
+                inputs.about.push(own.is_some().into());
                 let Some(secret) = own else {
                     return match required {
                         true => Err(at(place)(format!(
@@ -301,7 +305,7 @@ impl Work<'_> {
                 }
             }
             Mount::Ssh { id, required, target, owner } => {
-                inputs.about.push(json!(["ssh", id, self.solver.ssh.contains_key(&id)]));
+                inputs.about.push(self.solver.ssh.contains_key(&id).into());
                 let Some(socket) = self.solver.ssh.get(&id) else {
                     return match required {
                         true => Err(at(place)(format!(
@@ -437,6 +441,7 @@ impl Work<'_> {
     async fn take(&self, command: Command) -> Result<Option<Arc<Layer>>, ImageError> {
         let (files, epoch) = (self.files.clone(), self.solver.spec.source_date_epoch);
         let (stop, everywhere) = (self.solver.stop.clone(), self.solver.runner.mount_points());
+        let hashing = Arc::clone(&self.solver.hashing);
         self.solver
             .store
             .blocking(&command.id.clone(), move |store| {
@@ -452,7 +457,7 @@ impl Work<'_> {
                     date(upper, epoch).map_err(io)?;
                 }
                 let (name, lease) = store.take_layer(upper)?;
-                Ok(Some(Layer::made(store, name, lease)))
+                Ok(Some(Layer::made(store, name, lease, hashing)))
             })
             .await
     }

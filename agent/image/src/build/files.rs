@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::{Semaphore, watch};
 
@@ -12,11 +12,6 @@ use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::manifest::MAX_LAYERS;
 use crate::store::{Inner, Lease};
-
-/// Layers of all builds that are hashed at a time. A copy of holes is made at once, and takes minutes to hash.
-static HASHING: LazyLock<Semaphore> = LazyLock::new(|| {
-    Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from).max(2))
-});
 
 /// Cheap to clone.
 #[derive(Clone, Default)]
@@ -45,8 +40,14 @@ impl Layer {
         Some(Arc::new(Self { name: diff_id.clone(), settled, _lease: lease }))
     }
 
-    /// One that was just made. Its digest is found in the background, as long as somebody has the layer.
-    pub(super) fn made(store: &Arc<Inner>, name: Digest, lease: Lease) -> Arc<Self> {
+    /// One that was just made. Its digest is found in the background, as long as somebody has the layer,
+    /// with one of its build's permits for `hashing`.
+    pub(super) fn made(
+        store: &Arc<Inner>,
+        name: Digest,
+        lease: Lease,
+        hashing: Arc<Semaphore>,
+    ) -> Arc<Self> {
         let (sender, settled) = watch::channel(None);
         let (store, own) = (Arc::clone(store), name.clone());
         let settle = move || {
@@ -54,7 +55,7 @@ impl Layer {
             sender.send_replace(Some(found.map(|(digest, lease)| (digest, Some(Arc::new(lease))))));
         };
         tokio::spawn(async move {
-            let _turn = HASHING.acquire().await;
+            let _turn = hashing.acquire().await;
             tokio::task::spawn_blocking(settle).await
         });
         Arc::new(Self { name, settled, _lease: lease })

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use serde_json::json;
 use shoal_files::Folder;
+use tokio::sync::Semaphore;
 
 use super::context::Opened;
 use super::error::CopyError;
@@ -51,6 +52,7 @@ pub(super) struct Mason {
     /// What this build's cache images say.
     pub(super) imported: Arc<Imported>,
     pub(super) twins: Arc<OwnTwins>,
+    pub(super) hashing: Arc<Semaphore>,
     /// The instruction, whatever it does it to.
     pub(super) about: Digest,
 }
@@ -127,7 +129,8 @@ impl Mason {
         plan.write(&root, self.epoch, Some(&older))?;
         drop(held);
         let (name, lease) = self.store.take_layer(&root)?;
-        let done = self.made(Some(Layer::made(&self.store, name, lease)));
+        let done =
+            self.made(Some(Layer::made(&self.store, name, lease, Arc::clone(&self.hashing))));
         *first = Some(done.clone());
         Ok((done, self))
     }

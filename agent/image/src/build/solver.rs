@@ -55,6 +55,8 @@ pub(super) struct Solver {
     pub(super) stop: Stop,
     /// Permits to work.
     pub(super) turns: Arc<Semaphore>,
+    /// Permits to hash a layer. A copy of holes is made at once, and takes minutes to hash.
+    pub(super) hashing: Arc<Semaphore>,
     /// Permits to begin a step, and so to hold descriptors and memory. Who has one waits for no stage.
     pub(super) begun: Semaphore,
     /// Those of the images that are used.

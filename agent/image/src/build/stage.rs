@@ -447,6 +447,7 @@ impl<'a> Work<'a> {
             told: Arc::clone(&self.solver.told),
             imported: Arc::clone(&self.solver.imported),
             twins: Arc::clone(&self.solver.twins),
+            hashing: Arc::clone(&self.solver.hashing),
             about: Digest::of(about.as_bytes()),
         }
     }
@@ -577,6 +578,7 @@ async fn begin_with_context(
         told: Arc::clone(&solver.told),
         imported: Arc::clone(&solver.imported),
         twins: Arc::clone(&solver.twins),
+        hashing: Arc::clone(&solver.hashing),
         about: Digest::of(name.as_bytes()),
     };
     let _turn = solver.turns.acquire().await;

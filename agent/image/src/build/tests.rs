@@ -761,6 +761,28 @@ async fn commands_with_other_cache_folders_are_others() {
 }
 
 #[tokio::test]
+async fn commands_whose_mounts_differ_in_anything_are_others() {
+    let Some(bench) = Bench::new().await else { return };
+    for mount in [
+        "tmpfs,target=/w",
+        "tmpfs,target=/w,size=4096",
+        "ssh",
+        "ssh,target=/etc/passwd",
+        "secret,id=s",
+        "secret,id=s,mode=0444",
+        "cache,target=/c",
+        "cache,target=/c,ro",
+    ] {
+        bench
+            .build(&format!("FROM scratch\nRUN --mount=type={mount} write a b\n"))
+            .await
+            .0
+            .unwrap();
+        assert_eq!(bench.words.ran().len(), 1, "{mount}");
+    }
+}
+
+#[tokio::test]
 async fn an_archive_is_known_by_what_comes_of_it() {
     let Some(bench) = Bench::new().await else { return };
     let mut archive = tar::Builder::new(Vec::new());

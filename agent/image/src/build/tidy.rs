@@ -64,20 +64,27 @@ fn remove_empty(top: &Folder, path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Removes a folder that is as the image has it, or that the image lacks, if nothing is in it.
+/// Removes a folder that is as the image has it, or as it was made to mount in, if nothing is in it.
 fn forget(top: &Folder, path: &Path, image: &Tree) -> io::Result<bool> {
     let folder = match top.plain(path) {
         Err(error) if is_missing(&error) => return Ok(true),
         folder => folder?,
     };
     let own = folder.stat()?;
-    if let Some(found) = image.root()?.resolve(path, image, false)?.found {
-        let is_same = (found.stat.st_mode, found.stat.st_uid, found.stat.st_gid)
-            == (own.st_mode, own.st_uid, own.st_gid);
-        // An opaque one hides what the image has in its own.
-        if !is_same || attribute(&folder, OPAQUE)? == Some(b'y') {
-            return Ok(false);
+    let is_untouched = match image.root()?.resolve(path, image, false)?.found {
+        Some(found) => {
+            let is_same = (found.stat.st_mode, found.stat.st_uid, found.stat.st_gid)
+                == (own.st_mode, own.st_uid, own.st_gid);
+            // An opaque one hides what the image has in its own.
+            is_same && attribute(&folder, OPAQUE)? != Some(b'y')
         }
+        // As one is made to mount in; its parent may have handed its group down.
+        None => {
+            matches!((own.st_uid, own.st_gid, own.st_mode & 0o7777), (0, 0, 0o755) | (0, _, 0o2755))
+        }
+    };
+    if !is_untouched {
+        return Ok(false);
     }
     remove_empty(top, path)
 }
@@ -109,7 +116,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_folder_above_a_mount_stays_when_the_command_has_given_it_away() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("app/.cache")).unwrap();
+        rustix::fs::chmod(dir.path().join("app"), rustix::fs::Mode::RWXU).unwrap();
+        assert!(tidy(dir.path(), &Tree::empty(), ["/app/.cache"]).unwrap());
+        assert!(!dir.path().join("app/.cache").exists());
+    }
+
+    #[test]
     fn only_what_the_command_has_done_is_left() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
         let dir = tempfile::tempdir().unwrap();
         let (image, upper) = (dir.path().join("image"), dir.path().join("upper"));
         fs::create_dir_all(image.join("etc")).unwrap();

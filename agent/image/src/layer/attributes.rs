@@ -14,6 +14,27 @@ use rustix::io::Errno;
 
 use shoal_files::archive::Entry;
 
+/// What a directory hands down to all that is made in it, and what that gets by it (acl(5)).
+const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
+const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+
+/// Whether what is made in it from now on gets rights that its own entry does not name.
+pub(super) fn hands_down(entry: &Entry) -> bool {
+    kept(entry).any(|(name, _)| name == DEFAULT_ACL)
+}
+
+/// Takes those away.
+pub(super) fn disinherit(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+    for acl in [ACCESS_ACL, DEFAULT_ACL] {
+        match rustix::fs::lremovexattr(at(parent, name), acl) {
+            // It has none, or is no directory.
+            Err(Errno::NODATA | Errno::ACCESS) => {}
+            removed => tolerate(removed)?,
+        }
+    }
+    Ok(())
+}
+
 /// Sets everything but the times, which a directory gets last.
 pub(super) fn apply(handle: &OwnedFd, entry: &Entry) -> io::Result<()> {
     rustix::fs::fchown(handle, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;

@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use bzip2::bufread::MultiBzDecoder;
 
 use super::LayerError;
-use super::growth::Plain;
+use super::growth::{ANY_ARCHIVE, Plain};
 use super::xz::XzReader;
 
 /// How a layer is compressed.
@@ -80,8 +80,8 @@ impl Foreign {
     }
 }
 
-/// An archive's bytes without their compression, if there is one: gzip, zstd, xz or bzip2. To read more of them
-/// than a layer may grow to is an error.
+/// An archive's bytes without their compression, if there is one: gzip, zstd, xz or bzip2. Beyond 32 GiB, to read
+/// more of them than gzip could have made of what was read is an error.
 ///
 /// # Errors
 ///
@@ -98,7 +98,7 @@ pub fn decompress<'a>(mut source: impl Read + 'a) -> Result<Box<dyn Read + 'a>, 
         None => Compression::detect(&start)?,
         Some(_) => Compression::None,
     };
-    let plain = Plain::of(io::Cursor::new(start).chain(source), |packed| {
+    let plain = Plain::of(io::Cursor::new(start).chain(source), ANY_ARCHIVE, |packed| {
         let whole = BufReader::with_capacity(64 << 10, packed);
         match foreign {
             Some(Foreign::Bzip2) => Ok(Box::new(MultiBzDecoder::new(whole)) as Box<dyn Read>),

@@ -77,6 +77,7 @@ fn extract_as<R: BufRead>(
         times_size: 0,
         room: Room::new(),
         content: 0,
+        hands_down: false,
         is_layer,
     };
     while let Some(entry) = archive.next()? {
@@ -95,6 +96,8 @@ struct Extractor {
     times_size: usize,
     room: Room,
     content: u64,
+    /// Some directory has a default ACL.
+    hands_down: bool,
     is_layer: bool,
 }
 
@@ -104,6 +107,7 @@ impl Extractor {
         archive: &mut Archive<R>,
         entry: &Entry,
     ) -> Result<(), ExtractError> {
+        self.hands_down |= attributes::hands_down(entry);
         let outside = || ExtractError::Outside { path: excerpt_of(&entry.path) };
         let path = path::clean(&entry.path).ok_or_else(outside)?;
         if path.is_empty() {
@@ -166,6 +170,7 @@ impl Extractor {
             // It may have replaced a link that handles were opened through.
             self.directories.forget();
         }
+        self.disinherit(parent, name)?;
         let handle = Rc::new(directories::open_child(parent, name)?);
         attributes::apply(&handle, entry)?;
         self.directories.remember(path, &handle);
@@ -189,6 +194,7 @@ impl Extractor {
                 rustix::fs::openat(directory, name, flags, Mode::from_raw_mode(0o600))
             })
             .map_err(io)?;
+        self.disinherit(directory, name).map_err(io)?;
         let file = File::from(handle);
         match &entry.sparse {
             None => {
@@ -288,7 +294,13 @@ impl Extractor {
         self.replacing(directory, name, |directory| {
             rustix::fs::mknodat(directory, name, kind, Mode::from_raw_mode(0o600), number)
         })?;
+        self.disinherit(directory, name)?;
         attributes::apply_at(directory, name, entry, true)
+    }
+
+    /// What is new has the rights that its entry names, and no others.
+    fn disinherit(&self, directory: &OwnedFd, name: &[u8]) -> io::Result<()> {
+        if self.hands_down { attributes::disinherit(directory, name) } else { Ok(()) }
     }
 
     /// Makes a new name; when it is taken, what has it goes and it is made again.

@@ -207,6 +207,25 @@ fn capabilities_survive_and_overlay_attributes_do_not() {
 }
 
 #[test]
+fn a_default_acl_gives_nobody_rights_to_what_was_there_before_it() {
+    if !root() {
+        return;
+    }
+    // Version 2; then tag, rights and id of the owner, user 1234, the group, the mask and others.
+    let mut acl = 2_u32.to_le_bytes().to_vec();
+    for (tag, id) in [(1_u16, u32::MAX), (2, 1234), (4, u32::MAX), (16, u32::MAX), (32, u32::MAX)] {
+        acl.extend([&tag.to_le_bytes()[..], &7_u16.to_le_bytes(), &id.to_le_bytes()].concat());
+    }
+    let archive = Raw::default().pax("SCHILY.xattr.system.posix_acl_default", &acl).dir("s");
+    let folder = archive.file("s/key", "x").dir("s/d").entry(b'6', b"s/pipe", b"", b"").unpacked();
+    assert_eq!(xattr(&folder, "s", "system.posix_acl_default"), Some(acl));
+    assert_eq!(xattr(&folder, "s/d", "system.posix_acl_default"), None);
+    for path in ["s/key", "s/d", "s/pipe"] {
+        assert_eq!(xattr(&folder, path, "system.posix_acl_access"), None, "{path}");
+    }
+}
+
+#[test]
 fn whiteouts_become_what_overlayfs_reads() {
     if !root() {
         return;

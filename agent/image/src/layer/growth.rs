@@ -7,14 +7,16 @@ use std::rc::Rc;
 use super::LayerError;
 
 /// Deflate can do no more. Zstd, xz and bzip2 can, which only somebody who wants to fill a disk makes use of.
-/// Small archives may: see [`MAY_GROW`].
+/// Small ones may.
 const MAX_GROWTH: u64 = 1032;
-/// What any archive may unpack to.
-const MAY_GROW: u64 = 1 << 30;
+/// What any layer may unpack to.
+pub(super) const ANY_LAYER: u64 = 1 << 30;
+/// The same for archives that people hand in, which may begin with an empty disk of a machine's.
+pub(super) const ANY_ARCHIVE: u64 = 32 << 30;
 
-/// Whether `total` bytes may come of `packed` ones.
-pub(super) fn check(packed: u64, total: u64) -> Result<(), LayerError> {
-    match total > packed.saturating_mul(MAX_GROWTH).max(MAY_GROW) {
+/// Whether `total` bytes may come of `packed` ones, where `any` may of all.
+pub(super) fn check(packed: u64, total: u64, any: u64) -> Result<(), LayerError> {
+    match total > packed.saturating_mul(MAX_GROWTH).max(any) {
         true => Err(LayerError::Growth { packed, total }),
         false => Ok(()),
     }
@@ -39,16 +41,18 @@ pub(super) struct Plain<D> {
     decoder: D,
     packed: Rc<Cell<u64>>,
     total: u64,
+    any: u64,
 }
 
 impl<D: Read> Plain<D> {
     pub(super) fn of<R: Read>(
         source: R,
+        any: u64,
         decoder: impl FnOnce(Packed<R>) -> io::Result<D>,
     ) -> io::Result<Self> {
         let packed = Rc::new(Cell::new(0));
         let decoder = decoder(Packed { source, count: Rc::clone(&packed) })?;
-        Ok(Self { decoder, packed, total: 0 })
+        Ok(Self { decoder, packed, total: 0, any })
     }
 }
 
@@ -56,23 +60,24 @@ impl<D: Read> Read for Plain<D> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.decoder.read(buffer)?;
         self.total += length as u64;
-        check(self.packed.get(), self.total).map_err(io::Error::other)?;
+        check(self.packed.get(), self.total, self.any).map_err(io::Error::other)?;
         Ok(length)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::layer::decompress;
+    use super::*;
 
     #[test]
     fn a_small_archive_does_not_unpack_without_end() {
         let frame = zstd::encode_all(&vec![0; 64 << 20][..], 1).unwrap();
         let unpack = |frames| {
             let packed = frame.repeat(frames);
-            std::io::copy(&mut decompress(&packed[..]).unwrap(), &mut std::io::sink())
+            let mut plain = Plain::of(&packed[..], 256 << 20, zstd::Decoder::new).unwrap();
+            io::copy(&mut plain, &mut io::sink())
         };
         assert_eq!(unpack(2).unwrap(), 128 << 20);
-        assert!(unpack(20).unwrap_err().to_string().contains("made to fill a disk"));
+        assert!(unpack(5).unwrap_err().to_string().contains("made to fill a disk"));
     }
 }

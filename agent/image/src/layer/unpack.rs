@@ -170,7 +170,7 @@ fn pump(
             return Ok(true);
         }
         total += length as u64;
-        growth::check(packed.load(Ordering::Relaxed), total)?;
+        growth::check(packed.load(Ordering::Relaxed), total, growth::ANY_LAYER)?;
         if full.send(Block::Data(block, length)).is_err() {
             return Ok(false);
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinError;
 
 use crate::digest::Digest;
@@ -17,10 +17,14 @@ use crate::supply::{MOST_SPOILT, Supply};
 /// Pieces of a transfer between the network and the disk; each is some 10 to 100 KiB.
 const PIECES: usize = 32;
 
+/// Of one pull's layers, one at a time waits for a turn of the node's: so pulls take turns, however many layers each has.
+pub(super) type Queue = Mutex<()>;
+
 /// Sees that a layer, which the caller has pinned, is in the store.
 pub(super) async fn fetch(
     store: &Arc<Inner>,
     supply: &Arc<Supply>,
+    queue: &Arc<Queue>,
     image: &str,
     blob: &Blob,
     diff_id: &Digest,
@@ -35,7 +39,7 @@ pub(super) async fn fetch(
         let key = (diff_id.clone(), blob.digest.clone());
         let (flight, begun) = store.layers.join(key, |counter| {
             let (store, supply) = (Arc::clone(store), Arc::clone(supply));
-            transfer(store, supply, blob.clone(), diff_id.clone(), counter)
+            transfer(store, supply, Arc::clone(queue), blob.clone(), diff_id.clone(), counter)
         });
         row.follow(Arc::clone(&flight.progress));
         let result = flight.wait().await;
@@ -62,11 +66,14 @@ pub(super) async fn fetch(
 async fn transfer(
     store: Arc<Inner>,
     supply: Arc<Supply>,
+    queue: Arc<Queue>,
     blob: Blob,
     diff_id: Digest,
     counter: Arc<Counter>,
 ) -> Result<(), IntakeError> {
+    let first = queue.lock().await;
     let _turn = store.downloads.acquire().await;
+    drop(first);
     counter.set(LayerState::Downloading);
     let search = supply.search(&blob.digest);
     let (feed, source) = mpsc::channel(PIECES);

@@ -59,6 +59,29 @@ pub(super) fn unpack(
     Ok(())
 }
 
+/// Has something made beside its place, and puts it there once it is whole: whatever ends this before leaves what
+/// there was. `make` returns whether it has made anything.
+fn replace(
+    folder: &Folder,
+    name: &OsStr,
+    make: impl FnOnce(&OsStr) -> io::Result<bool>,
+) -> io::Result<()> {
+    let beside = format!("{UNFINISHED}{}", std::process::id());
+    let remove = || unlinkat(folder, beside.as_str(), AtFlags::empty());
+    // An earlier process of that number was killed.
+    match remove() {
+        Ok(()) | Err(Errno::NOENT) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let put = make(OsStr::new(&beside)).and_then(|is_made| match is_made {
+        true => Ok(renameat(folder, beside.as_str(), folder, name)?),
+        false => Ok(()),
+    });
+    // It is there after an error, and where both are names of one file (rename(2)).
+    let _ = remove();
+    put
+}
+
 /// A path of an archive without ways out of it.
 fn parts(path: &Path) -> PathBuf {
     path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
@@ -134,7 +157,7 @@ struct Unpacker<'a> {
 
 impl Unpacker<'_> {
     /// Adds an entry at a path of the container's. What is there is replaced and never written to: it may
-    /// be a pipe, a device, or one of the kernel's files. It stays until a file that replaces it is whole.
+    /// be a pipe, a device, or one of the kernel's files. It stays until what replaces it is whole.
     /// `first`: the file that a hard link is another name of.
     fn add(
         &mut self,
@@ -156,10 +179,7 @@ impl Unpacker<'_> {
                 }
             }
             Ok(_) if is_folder => return Err(ArchiveError::NotAFolder(path.display().to_string())),
-            Ok(_) if entry.kind == Kind::File => {}
-            Ok(_) => {
-                unlinkat(&*folder, name, AtFlags::empty()).map_err(|error| failed(error.into()))?;
-            }
+            Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(error)),
         }
@@ -175,69 +195,49 @@ impl Unpacker<'_> {
             self.folders.push(Begun { path: path.to_owned(), identity, entry });
             return Ok(());
         }
-        if let Some(first) = &first {
-            let (first, first_name) = split(first);
-            let first = self.root.folder(first).map_err(&failed)?;
-            let linked = linkat(first, first_name, &*folder, name, AtFlags::empty());
-            return linked.map_err(|error| failed(error.into()));
-        }
-        self.add_file(&folder, name, &entry, archive).map_err(failed)
+        let make = |beside: &OsStr| match &first {
+            Some(first) => {
+                let (first, first_name) = split(first);
+                let first = self.root.folder(first)?;
+                linkat(first, first_name, &*folder, beside, AtFlags::empty())?;
+                Ok(true)
+            }
+            None => self.make(&folder, beside, &entry, archive),
+        };
+        replace(&folder, name, make).map_err(failed)
     }
 
-    fn add_file(
+    /// Returns whether there is such a thing here.
+    fn make(
         &self,
         folder: &Folder,
         name: &OsStr,
         entry: &Entry,
         archive: &mut Archive<impl BufRead>,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
         let special = match entry.kind {
             Kind::Symlink => {
                 symlinkat(entry.target(), folder, name)?;
-                return self.mark(folder, name, (FileType::Symlink, 0), entry);
+                return self.mark(folder, name, (FileType::Symlink, 0), entry).map(|()| true);
             }
             Kind::Fifo => FileType::Fifo,
             Kind::CharDevice => FileType::CharacterDevice,
             Kind::BlockDevice => FileType::BlockDevice,
-            _ => return self.write(folder, name, entry, archive),
+            _ => {
+                let file = folder.create(name)?;
+                archive.copy(entry, &file)?;
+                self.finish_one(&file, entry)?;
+                return attributes(entry, file).map(|()| true);
+            }
         };
         let device = makedev(entry.device.0, entry.device.1);
         let device = if special == FileType::Fifo { 0 } else { device::inert(special, device) };
         match mknodat(folder, name, special, Mode::from_raw_mode(entry.mode), device) {
-            Ok(()) => self.mark(folder, name, (special, device), entry),
+            Ok(()) => self.mark(folder, name, (special, device), entry).map(|()| true),
             // A user namespace has no devices of its own; Docker leaves them out as well.
-            Err(Errno::PERM) if special != FileType::Fifo => Ok(()),
+            Err(Errno::PERM) if special != FileType::Fifo => Ok(false),
             Err(error) => Err(error.into()),
         }
-    }
-
-    /// Writes a file beside its place and puts it there once it is whole: whatever ends this before leaves what
-    /// there was.
-    fn write(
-        &self,
-        folder: &Folder,
-        name: &OsStr,
-        entry: &Entry,
-        archive: &mut Archive<impl BufRead>,
-    ) -> io::Result<()> {
-        let beside = format!("{UNFINISHED}{}", std::process::id());
-        let remove = || unlinkat(folder, beside.as_str(), AtFlags::empty());
-        // An earlier process of that number was killed.
-        match remove() {
-            Ok(()) | Err(Errno::NOENT) => {}
-            Err(error) => return Err(error.into()),
-        }
-        let mut write = || {
-            let file = folder.create(OsStr::new(&beside))?;
-            archive.copy(entry, &file)?;
-            self.finish_one(&file, entry)?;
-            attributes(entry, file)?;
-            Ok(renameat(folder, beside.as_str(), folder, name)?)
-        };
-        write().inspect_err(|_| {
-            // The first error tells more.
-            let _ = remove();
-        })
     }
 
     /// The folder at a path; made with those above it when it is missing, as archives don't name them all.

@@ -33,7 +33,7 @@ const BACKLOG: usize = 8;
     after_help = "Examples:\n  ctl cp web:/etc/app.conf .\n  ctl cp ./site/. web:/srv/site\n  tar -c x | ctl cp - web:/srv"
 )]
 pub(crate) struct Copy {
-    /// Keep everything: owners and groups, and here, as tar does for root, also devices and the bits that
+    /// Keep owners and groups, and here, as tar does for root, also devices and the bits that
     /// let a program run as its owner. Without it these are left out: others here could use them
     #[arg(short, long)]
     archive: bool,

@@ -1,6 +1,6 @@
 //! Unpacks what a container has sent. The container's owner is not this machine's: an archive makes what was
 //! asked for and nothing beside it, goes through no link, and leaves nothing that gives rights to whoever
-//! finds it, unless it was asked to keep everything.
+//! finds it, unless it was asked to keep those.
 
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::{OsStr, OsString};
@@ -13,8 +13,8 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, bail};
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, fchmod, fchown, fcntl_setfl, fstat,
-    futimens, makedev, mkdirat, mknodat, open, symlinkat, utimensat,
+    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timestamps, Uid, fchmod, fchown,
+    fcntl_setfl, fstat, futimens, makedev, mkdirat, mknodat, open, symlinkat, utimensat,
 };
 use rustix::io::Errno;
 use shoal_files::archive::{Archive, Entry, Kind};
@@ -72,7 +72,8 @@ impl Place {
     }
 
     /// Without a name it is the folder whose contents these are, and `is_top_new` says whether that was made for them.
-    fn make_folder(&self, entry: &Entry, keep_all: bool, is_top_new: bool) -> io::Result<()> {
+    /// Returns whether it is to be as its entry says.
+    fn make_folder(&self, entry: &Entry, keep_all: bool, is_top_new: bool) -> io::Result<bool> {
         let is_new = match self.name.is_empty() {
             true => is_top_new,
             false => match mkdirat(&self.folder, &self.name, Mode::RWXU) {
@@ -90,7 +91,7 @@ impl Place {
         if is_new || keep_all {
             fchmod(&made, Mode::from_raw_mode(rights(entry, keep_all)))?;
         }
-        Ok(())
+        Ok(is_new || keep_all)
     }
 
     /// A pipe or a device; for devices one must be root.
@@ -247,8 +248,19 @@ impl Unpack {
         let top = top.with_context(|| format!("can't open {}", self.folder.display()))?;
         // The hashes of what has been made. Another name of a file that was here before might be where others can read it.
         let (hasher, mut own) = (RandomState::new(), HashSet::new());
+        // Each is in the one before, and gets its times when nothing more is made in it.
+        let mut begun: Vec<(PathBuf, Timestamps)> = Vec::new();
+        let date = |(path, times): (PathBuf, Timestamps)| {
+            // It may be closed to whoever copies by now.
+            let _ = top.plain(&path).map(|folder| futimens(folder, &times));
+        };
         while let Some(entry) = archive.next()? {
             let within = self.within(entry.name())?;
+            let is_left =
+                |(path, _): &mut (PathBuf, _)| within == *path || !within.starts_with(path);
+            while let Some(left) = begun.pop_if(is_left) {
+                date(left);
+            }
             if let Some(special) = &self.special {
                 write_to(special, &entry, &mut archive)?;
                 continue;
@@ -256,7 +268,10 @@ impl Unpack {
             let place = self.place(&top, &within)?;
             let is_named = self.is_named && within == Path::new(&self.name);
             let made = match entry.kind {
-                Kind::Directory => place.make_folder(&entry, self.keep_all, self.is_new),
+                Kind::Directory => {
+                    let is_ours = place.make_folder(&entry, self.keep_all, self.is_new);
+                    is_ours.map(|is_ours| begun.extend(is_ours.then(|| (within, entry.times()))))
+                }
                 Kind::Symlink if is_named => {
                     bail!(
                         "it is a link in the container: copy what it leads to with -L, or the link into a folder"
@@ -293,6 +308,7 @@ impl Unpack {
             made.with_context(|| format!("can't write {}", place.path.display()))?;
             own.insert(hasher.hash_one(&place.path));
         }
+        begun.into_iter().for_each(date);
         Ok(left_out)
     }
 
@@ -399,6 +415,18 @@ mod tests {
 
     fn unpack(path: &str, target: &Path, archive: &[u8]) -> anyhow::Result<LeftOut> {
         Unpack::new(path, target, false, false)?.unpack(archive)
+    }
+
+    #[test]
+    fn folders_keep_their_times() {
+        let target = tempfile::tempdir().unwrap();
+        let folder = |path| (path, EntryType::Directory, 0o755, "");
+        let file = ("app/a/file", EntryType::Regular, 0o644, "text");
+        let entries = [folder("app"), folder("app/a"), file, folder("app/b")];
+        unpack("/app", target.path(), &archive(&entries)).unwrap();
+        for path in ["app", "app/a", "app/b"] {
+            assert_eq!(fs::metadata(target.path().join(path)).unwrap().mtime(), 0, "{path}");
+        }
     }
 
     #[test]
