@@ -4,12 +4,16 @@ use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
 use crate::trust;
+
+/// A child of an agent that was killed has the lock until it has become another program.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Held as long as the agent runs; the kernel lets go of it however the agent ends.
 pub(crate) struct Lock {
@@ -35,18 +39,23 @@ pub(crate) fn take(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock> {
         file.set_permissions(Permissions::from_mode(0o600))?;
         Ok::<_, std::io::Error>(file)
     };
-    let file = roots_alone().with_context(|| format!("can't open {}", path.display()))?;
-    let mut lock = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-        Ok(lock) => lock,
-        Err((_, Errno::EWOULDBLOCK)) => {
-            let pid = fs::read_to_string(&path).unwrap_or_default();
-            bail!(
-                "another agent (pid {}) uses {}; stop it, or give this one its own {flag}",
-                pid.trim(),
-                dir.display()
-            );
-        }
-        Err((_, error)) => bail!("can't lock {}: {error}", path.display()),
+    let mut file = roots_alone().with_context(|| format!("can't open {}", path.display()))?;
+    let until = Instant::now() + PATIENCE;
+    let mut lock = loop {
+        file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => break lock,
+            Err((file, Errno::EWOULDBLOCK)) if Instant::now() < until => file,
+            Err((_, Errno::EWOULDBLOCK)) => {
+                let pid = fs::read_to_string(&path).unwrap_or_default();
+                bail!(
+                    "another agent (pid {}) uses {}; stop it, or give this one its own {flag}",
+                    pid.trim(),
+                    dir.display()
+                );
+            }
+            Err((_, error)) => bail!("can't lock {}: {error}", path.display()),
+        };
+        std::thread::sleep(Duration::from_millis(10));
     };
     let own = format!("{}\n", std::process::id());
     lock.set_len(0)

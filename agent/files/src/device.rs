@@ -21,9 +21,8 @@ pub const NOBODYS: u32 = 0;
 
 /// Drivers have major numbers below 512 (`CHRDEV_MAJOR_MAX`, `BLKDEV_MAJOR_MAX`), and XFS keeps 18 bits of a minor one.
 const BITS: u32 = 9;
-/// The first that is too high for one of the two, and for both together.
+/// The first that is too high for one of the two.
 const END: u32 = 1 << BITS;
-const END_OF_BOTH: u32 = END << BITS;
 
 /// The number that a device of others' is made with. Overlayfs's whiteouts stay what they are.
 #[must_use]
@@ -41,13 +40,11 @@ pub fn inert(kind: FileType, number: Dev) -> Dev {
     }
 }
 
-/// The number that it had before that.
+/// The number that it had before that. One that only looks like it stays: no two files are the same in an archive.
 #[must_use]
-pub fn original(number: Dev) -> Dev {
-    match (major(number), minor(number)) {
-        (NOBODYS, code) if code < END_OF_BOTH => makedev(code >> BITS, code % END),
-        _ => number,
-    }
+pub fn original(kind: FileType, number: Dev) -> Dev {
+    let before = makedev(minor(number) >> BITS, minor(number) % END);
+    if major(number) == NOBODYS && inert(kind, before) == number { before } else { number }
 }
 
 #[cfg(test)]
@@ -62,10 +59,12 @@ mod tests {
             (character, (1, 3)),
             (character, (5, 2)),
             (character, (136, 7)),
+            // What /dev/urandom would be, if it were not harmless.
+            (character, (0, 521)),
             (FileType::Fifo, (0, 0)),
         ] {
             let number = makedev(number.0, number.1);
-            assert_eq!((inert(kind, number), original(number)), (number, number));
+            assert_eq!((inert(kind, number), original(kind, number)), (number, number));
         }
         // A disk with the numbers of /dev/null, the memory, the console, the first and the last that there can be.
         for (kind, number) in [
@@ -78,12 +77,12 @@ mod tests {
             let number = makedev(number.0, number.1);
             let made = inert(kind, number);
             assert_eq!(major(made), NOBODYS);
-            assert!((END..END_OF_BOTH).contains(&minor(made)), "{made:x}");
-            assert_eq!((inert(kind, made), original(made)), (made, number));
+            assert!((END..END << BITS).contains(&minor(made)), "{made:x}");
+            assert_eq!((inert(kind, made), original(kind, made)), (made, number));
         }
         for number in [makedev(259, 512), makedev(512, 0), makedev(4095, 1 << 19)] {
             let made = inert(block, number);
-            assert_eq!((major(made), original(made)), (NOBODYS, made));
+            assert_eq!((major(made), original(block, made)), (NOBODYS, made));
         }
     }
 }

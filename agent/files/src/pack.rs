@@ -161,7 +161,7 @@ impl<W: Write> Packer<W> {
                 self.write(header, name, target.as_os_str().as_bytes(), &records, io::empty())
             }
             Source::Special => {
-                let number = device::original(found.st_rdev);
+                let number = device::original(kind(found), found.st_rdev);
                 header.set_device_major(major(number))?;
                 header.set_device_minor(minor(number))?;
                 self.write(header, name, b"", &records, io::empty())

@@ -24,11 +24,16 @@ const LEVELS: usize = 64;
 /// The first thing that could not be removed; when there is no such directory.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let top = open(CWD, path, ResolveFlags::empty())?;
-    let mut removal = Removal { top: top.as_fd(), moved: 0, failed: None };
+    let mut removal = Removal { top: top.as_fd(), names: 0, done: 0, stuck: None, failed: None };
     loop {
-        let before = removal.moved;
+        let before = (removal.names, removal.done);
+        removal.failed = None;
         removal.empty(open(removal.top, c".", ResolveFlags::empty())?, LEVELS);
-        if removal.moved == before || removal.failed.is_some() {
+        // To move up takes room. Where there is none, the lowest go first.
+        while let Some(deep) = removal.stuck.take() {
+            removal.empty(deep, LEVELS);
+        }
+        if removal.names == before.0 || removal.done == before.1 {
             break;
         }
     }
@@ -53,8 +58,12 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
 
 struct Removal<'a> {
     top: BorrowedFd<'a>,
-    /// Directories that have been moved up to the top.
-    moved: u64,
+    /// Those that were tried for directories at the top.
+    names: u64,
+    /// Directories that have been moved up, and what has been removed.
+    done: u64,
+    /// One that could not be moved up.
+    stuck: Option<OwnedFd>,
     failed: Option<Errno>,
 }
 
@@ -66,6 +75,7 @@ impl Removal<'_> {
                 let name = entry.file_name();
                 if name != c"." && name != c".." {
                     let removed = self.entry(entries.fd()?, name, entry.file_type(), levels);
+                    self.done += u64::from(removed.is_ok());
                     self.note(removed);
                 }
             }
@@ -92,21 +102,24 @@ impl Removal<'_> {
             return self.move_up(parent, name);
         }
         self.empty(open(parent, name, ResolveFlags::NO_XDEV)?, levels - 1);
-        match unlink(parent, name, FileType::Directory) {
-            // Something in it is still there, and has been noted.
-            Err(Errno::NOTEMPTY | Errno::EXIST) if self.failed.is_some() => Ok(()),
-            result => result,
-        }
+        unlink(parent, name, FileType::Directory)
     }
 
     fn move_up(&mut self, parent: BorrowedFd<'_>, name: &CStr) -> rustix::io::Result<()> {
         loop {
-            self.moved += 1;
-            let place = format!(".deep-{}", self.moved);
+            self.names += 1;
+            let place = format!(".deep-{}", self.names);
             match rustix::fs::renameat(parent, name, self.top, place.as_str()) {
                 // The tree has such a name itself.
                 Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR) => {}
-                result => return result,
+                Ok(()) => return Ok(()),
+                Err(_) if unlink(parent, name, FileType::Directory).is_ok() => return Ok(()),
+                Err(error) => {
+                    if self.stuck.is_none() {
+                        self.stuck = open(parent, name, ResolveFlags::NO_XDEV).ok();
+                    }
+                    return Err(error);
+                }
             }
         }
     }
@@ -187,6 +200,19 @@ mod tests {
         nest(&tree.join("wide/a"), 200);
         remove_tree(&tree).unwrap();
         assert!(!tree.exists());
+    }
+
+    #[test]
+    fn a_deep_tree_goes_though_nothing_can_be_moved_up() {
+        let folder = tempfile::tempdir().unwrap();
+        let tree = folder.path().join("tree");
+        fs::create_dir_all(tree.join("a")).unwrap();
+        nest(&tree.join("a"), 300);
+        // As on a full disk, it takes no new name. Not by root, or on a file system without flags.
+        let top = fs::File::open(&tree).unwrap();
+        let flags = rustix::fs::ioctl_getflags(&top).unwrap_or(IFlags::empty());
+        let _ = rustix::fs::ioctl_setflags(&top, flags | IFlags::IMMUTABLE);
+        remove_tree(&tree).unwrap();
     }
 
     #[test]
