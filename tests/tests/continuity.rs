@@ -116,6 +116,33 @@ fn a_kill_ends_one_that_its_policy_is_starting() {
 }
 
 #[test]
+fn what_is_stopped_on_a_full_disk_stays_so_after_a_reboot() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::prepare();
+    agent.limit_data("48m");
+    agent.restart();
+    agent.import_busybox();
+    // Its end frees nothing.
+    let command =
+        "for f in hosts hostname resolv.conf; do : >/etc/$f; done; echo ready; sleep 1000";
+    let run = ["run", "-d", "--name", "web", "--restart", "unless-stopped"];
+    agent.must(&[&run[..], &["busybox", "sh", "-c", command]].concat());
+    until("it is ready", || agent.must(&["logs", "web"]), |said| said == "ready\n");
+    let filler = agent.dir().join("data/filler");
+    fs::write(&filler, vec![1; 48 << 20]).unwrap_err();
+    agent.must(&["stop", "-t", "0", "web"]);
+    agent.end("-9");
+    fs::remove_file(filler).unwrap();
+    agent.reboot();
+    // Whatever the policy had begun would have come up by now.
+    agent.must(&["run", "--rm", "busybox", "sleep", "1"]);
+    assert_eq!(agent.must(&["ps", "-q"]), "");
+}
+
+#[test]
 fn volumes_in_each_other_do_not_fill_the_disk() {
     let _turn = turn();
     if skip() {

@@ -441,6 +441,29 @@ fn the_root_is_replaced_while_everything_goes_on() {
 }
 
 #[test]
+fn what_is_fenced_has_its_time_to_start_and_to_stop() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 0);
+    let agent = &cluster.managers[0];
+    agent.must(&["cluster", "update", "--fencing-lease", "4s"]);
+    let text = "services:
+  db:
+    image: busybox
+    command: [sh, -c, 'trap \"sleep 6; echo saved; exit\" TERM; while :; do sleep 0.1; done']
+    post_start: [{command: sleep 6}]
+    stop_grace_period: 60s
+    x-shoal-fencing: true
+";
+    agent.must(&["stack", "deploy", "-f", &agent.file("app.yml", text), "app", "--timeout", "30s"]);
+    agent.must(&["node", "update", "--availability", "drain", "m1"]);
+    let said = || agent.ctl(&["service", "logs", "app_db"]).stdout;
+    until("it has come to its own end", said, |said| said.contains("saved"));
+}
+
+#[test]
 fn what_is_fenced_never_runs_twice_not_even_when_the_agent_has_died() {
     let _turn = turn();
     if skip() {

@@ -51,10 +51,9 @@ impl Shared {
     /// # Errors
     /// EXDEV: it passes through one, and a link there leads back to that or to a folder around it.
     pub fn entrance(&self, path: &Path) -> io::Result<Option<Entrance>> {
-        match enter(path, &self.outermost) {
-            None if enter(path, &self.all).is_some() => Err(Errno::XDEV.into()),
-            found => Ok(found),
-        }
+        // Up to the first of all no link is his. Where that is not an outermost one, he has chosen it.
+        let first = enter(path, &self.all);
+        if first == enter(path, &self.outermost) { Ok(first) } else { Err(Errno::XDEV.into()) }
     }
 
     /// Opens a file to read. Within one of them it is a regular one: to open another kind may do something.
@@ -62,21 +61,34 @@ impl Shared {
     /// # Errors
     /// EXDEV: a link leads out of one.
     pub fn open(&self, path: &Path) -> io::Result<fs::File> {
-        let Some(Entrance { folder, rest }) = self.entrance(path)? else {
-            return fs::File::open(path);
-        };
-        let top = Folder::at(&folder)?;
-        let open = |rest: &Path| top.regular_of_host(rest, beneath(ResolveFlags::empty()));
-        let opened = open(&rest).or_else(|error| {
-            // An absolute link counts as one that does, wherever it leads.
-            let real = path.canonicalize().ok().filter(|_| leads_out(&error));
-            real.as_ref().and_then(|real| real.strip_prefix(&folder).ok()).map_or(Err(error), open)
-        });
-        opened?.ok_or_else(|| io::Error::other("it is no regular file"))
+        let Some(outermost) = self.entrance(path)? else { return fs::File::open(path) };
+        let file = outermost.regular(path)?;
+        // Who writes to an inner one need not be who has the one around it.
+        let inner = self.all.iter().filter_map(|folder| enter(path, &[*folder]));
+        for inner in inner.filter(|inner| *inner != outermost) {
+            let (own, found) = (inner.regular(path)?.metadata()?, file.metadata()?);
+            if (own.dev(), own.ino()) != (found.dev(), found.ino()) {
+                return Err(Errno::XDEV.into());
+            }
+        }
+        Ok(file)
     }
 }
 
 impl Entrance {
+    /// Opens the regular file that `path`, which comes in here, means.
+    fn regular(&self, path: &Path) -> io::Result<fs::File> {
+        let top = Folder::at(&self.folder)?;
+        let open = |rest: &Path| top.regular_of_host(rest, beneath(ResolveFlags::empty()));
+        let opened = open(&self.rest).or_else(|error| {
+            // An absolute link counts as one that does, wherever it leads.
+            let real = path.canonicalize().ok().filter(|_| leads_out(&error));
+            let rest = real.as_ref().and_then(|real| real.strip_prefix(&self.folder).ok());
+            rest.map_or(Err(error), open)
+        });
+        opened?.ok_or_else(|| io::Error::other("it is no regular file"))
+    }
+
     /// Opens what the path means, by no link that leads out of the folder (EXDEV) or that `refused` names (ELOOP).
     pub fn open(&self, flags: OFlags, refused: ResolveFlags) -> io::Result<OwnedFd> {
         Folder::at(&self.folder)?.resolve(&self.rest, flags, beneath(refused))
@@ -249,6 +261,24 @@ mod tests {
         }
         for path in ["app/out", "app/away/../other/secret"] {
             assert!(leads_out(&shared.open(&top.join(path)).unwrap_err()), "{path}");
+        }
+    }
+
+    #[test]
+    fn no_link_leads_from_one_to_another_or_to_the_one_around_it() {
+        let (_dir, top) = host();
+        for (file, link) in [("other/secret", "app/env"), ("app/secret", "app/data/env")] {
+            fs::write(top.join(file), "").unwrap();
+            symlink(top.join(file), top.join(link)).unwrap();
+        }
+        // By this one `app` seems to be within another.
+        symlink("..", top.join("app/logs")).unwrap();
+        for (folders, link) in [
+            (["app", "app/logs", "other"], "app/env"),
+            (["app", "app/data", "other"], "app/data/env"),
+        ] {
+            let shared = Shared::of(&folders.map(|folder| top.join(folder)));
+            assert!(leads_out(&shared.open(&top.join(link)).unwrap_err()), "{link}");
         }
     }
 

@@ -7,18 +7,25 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
 
 use shoal_manager::file;
 
 const PARTIAL: &str = "partial";
+/// Between two tries to save.
+pub(super) const AGAIN: Duration = Duration::from_millis(200);
 
 /// Clones are of the same files.
 #[derive(Debug, Clone)]
 pub(crate) struct Records {
     dir: PathBuf,
     spare: PathBuf,
+    /// Whether a thread brings what is in the spare folder to the disk. Held while a file is written.
+    is_catching_up: Arc<Mutex<bool>>,
 }
 
 impl Records {
@@ -36,16 +43,58 @@ impl Records {
                 }
             }
         }
-        Ok(Self { dir, spare })
+        let records = Self { dir, spare, is_catching_up: Arc::default() };
+        if fs::read_dir(&records.spare)?.next().is_some() {
+            records.catch_up(&mut records.lock());
+        }
+        Ok(records)
     }
 
     /// # Errors
     /// There is room for it nowhere.
     pub(crate) fn save(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        match replace(&self.dir.join(name), bytes) {
-            Ok(()) => remove(&self.spare.join(name)),
-            Err(error) => replace(&self.spare.join(name), bytes).map_err(|_| error),
+        let mut is_catching_up = self.lock();
+        let Err(error) = replace(&self.dir.join(name), bytes) else {
+            return remove(&self.spare.join(name));
+        };
+        replace(&self.spare.join(name), bytes).map_err(|_| error)?;
+        // For a reboot before there is room. Where it fails, the spare one counts until then.
+        let _ = overwrite(&self.dir.join(name), bytes);
+        self.catch_up(&mut is_catching_up);
+        Ok(())
+    }
+
+    /// Has what is in the spare folder go to the disk as soon as that takes it.
+    fn catch_up(&self, is_catching_up: &mut bool) {
+        let this = self.clone();
+        let work = move || {
+            loop {
+                thread::sleep(AGAIN);
+                let mut is_catching_up = this.lock();
+                if this.move_spare().is_ok() {
+                    *is_catching_up = false;
+                    return;
+                }
+            }
+        };
+        // Without a thread, the next that is saved tries again.
+        *is_catching_up = *is_catching_up
+            || thread::Builder::new().name("records".to_owned()).spawn(work).is_ok();
+    }
+
+    fn move_spare(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.spare)? {
+            let entry = entry?;
+            if entry.file_type()?.is_file() {
+                replace(&self.dir.join(entry.file_name()), &fs::read(entry.path())?)?;
+                remove(&entry.path())?;
+            }
         }
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, bool> {
+        self.is_catching_up.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The same, and a power cut changes nothing about it. Waits for the disk.
@@ -69,6 +118,7 @@ impl Records {
 
     /// Fine when there is none.
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+        let _writing = self.lock();
         remove(&self.spare.join(name))?;
         remove(&self.dir.join(name))
     }
@@ -103,6 +153,17 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     })
 }
 
+/// In the room that the old one has, if that is enough.
+fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = fs::File::options().write(true).open(path)?;
+    // In blocks of 512 bytes (stat(2)).
+    if bytes.len() as u64 > file.metadata()?.blocks() * 512 {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    file.write_all(bytes)?;
+    file.set_len(bytes.len() as u64)
+}
+
 fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -126,8 +187,11 @@ mod tests {
         records.save("a", b"new").unwrap();
         fs::remove_file(&disk).unwrap();
         fs::rename(dir.path().join("away"), &disk).unwrap();
-        let records = Records::open(disk.clone(), spare.clone()).unwrap();
         assert_eq!(records.read("a").unwrap(), b"new", "the disk has the old one");
+        while *records.lock() {
+            thread::sleep(AGAIN / 10);
+        }
+        assert_eq!(fs::read(disk.join("a")).unwrap(), b"new", "it outlives a reboot");
         records.save("a", b"newer").unwrap();
         assert_eq!(fs::read(disk.join("a")).unwrap(), b"newer");
         assert!(!spare.join("a").exists());

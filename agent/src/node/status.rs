@@ -7,17 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use prost::Message;
 use shoal_proto::v1::{Assignments, TaskState, TaskStatus};
 use tokio::sync::Notify;
 
 use super::Records;
+use super::records::AGAIN;
 
 const ASSIGNMENTS: &str = "assignments";
-/// Between two tries to save.
-const AGAIN: Duration = Duration::from_millis(200);
 
 pub(crate) struct StatusStore {
     own: Records,

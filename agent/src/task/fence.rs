@@ -1,6 +1,7 @@
 //! Containers of tasks that are fenced: each runs on a lease that follows the node's, and is killed
 //! when no manager has been reached for too long, by its shim when the agent is not there to do it.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use shoal_runtime::{RuntimeError, uptime};
@@ -18,14 +19,14 @@ pub(super) async fn begin(node: &Node, id: &str) -> Result<(), RuntimeError> {
 }
 
 /// Keeps a container's lease up with the node's; never ends.
-pub(super) async fn follow(node: &Node, id: &str) {
+pub(super) async fn follow(node: &Node, id: &str) -> Infallible {
     let mut lease = node.lease.watch();
     loop {
         let until = *lease.borrow_and_update();
         if let Some(until) = until
             && let Err(error) = set(node, id, until).await
         {
-            // It has ended, or will when its lease runs out.
+            // It is not made yet, has ended, or will when its lease runs out.
             tracing::debug!(task.id = id, %error, "a lease");
         }
         // The node, and with it the sender, outlives this.

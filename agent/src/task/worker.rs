@@ -57,7 +57,12 @@ pub(super) async fn run(
         worker.node.reports.put(&worker.task.id, worker.status.clone());
         return;
     }
-    let outcome = worker.live().await;
+    // Whatever it is at: its hooks and its stop may take longer than a lease.
+    let (node, id, is_fenced) = (worker.node.clone(), worker.task.id.clone(), worker.is_fenced());
+    let outcome = tokio::select! {
+        outcome = worker.live() => outcome,
+        never = fence::follow(&node, &id), if is_fenced => match never {},
+    };
     worker.finish(outcome).await;
 }
 
@@ -276,18 +281,9 @@ impl Worker {
             .map(|check| tokio::spawn(health::run(self.node.clone(), id.clone(), check, verdicts)));
         let exit = node.runtime.wait(&id);
         tokio::pin!(exit);
-        let fenced = self.is_fenced();
-        let lease = async {
-            match fenced {
-                true => fence::follow(&node, &id).await,
-                false => std::future::pending().await,
-            }
-        };
-        tokio::pin!(lease);
         let end = loop {
             tokio::select! {
                 exit = &mut exit => break End::Exited(exit.ok().flatten()),
-                () = &mut lease => {}
                 () = Self::until_unwanted(&mut desired) => break End::Unwanted,
                 by = &mut overtaken => break End::Overtaken(by),
                 Some(verdict) = inbox.recv() => match verdict {
