@@ -2,6 +2,7 @@
 //! another host.
 
 mod logs;
+mod orders;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
@@ -21,6 +22,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
+use self::orders::Orders;
 use crate::managers::Managers;
 use crate::membership::NodeFolder;
 use crate::node::Node;
@@ -72,7 +74,9 @@ pub(crate) async fn run(
     let mut redirects = 0;
     let mut tries = 0;
     loop {
-        match hold(&node, tasks, managers, credentials, folder, &mut pace).await {
+        let (orders, work) = Orders::new(tasks);
+        let session = hold(&node, orders, managers, credentials, folder, &mut pace);
+        match tokio::join!(session, work).0 {
             Ok(End::Redirected) if redirects < MAX_REDIRECTS => {
                 redirects += 1;
                 continue;
@@ -149,7 +153,7 @@ async fn connect(
 
 async fn hold(
     node: &Node,
-    tasks: &mut Tasks,
+    mut orders: Orders,
     managers: &Managers,
     credentials: &Credentials,
     folder: &NodeFolder,
@@ -188,7 +192,7 @@ async fn hold(
             if is_removed(&status) {
                 managers.note_removed(true);
                 // What it ran runs elsewhere.
-                tasks.apply(Assignments { full: true, ..Assignments::default() }).await;
+                orders.give(Assignments { full: true, ..Assignments::default() });
             }
             bail!("the manager refuses the session: {}", status.message());
         }
@@ -202,6 +206,8 @@ async fn hold(
     let mut images = share::Report::new(&node.images);
     node.lease.begin();
     let mut heard = Instant::now();
+    // The last heartbeat that was answered, and whether the session's first assignments have been followed.
+    let (mut answered, mut is_in_step) = (None, false);
     loop {
         tokio::select! {
             _ = heartbeat.tick() => {
@@ -238,15 +244,7 @@ async fn hold(
                             heartbeat = tokio::time::interval(std_duration(period).max(Duration::from_millis(100)));
                         }
                     }
-                    Some(Message::Assignments(assignments)) => {
-                        let sequence = assignments.sequence;
-                        let begin = Instant::now();
-                        tasks.apply(assignments.unpacked()?).await;
-                        // Nobody has listened meanwhile.
-                        heard += begin.elapsed();
-                        let ack = AssignmentsAck { sequence };
-                        outbound.send(wrap(agent_message::Message::Ack(ack))).await?;
-                    }
+                    Some(Message::Assignments(assignments)) => orders.give(assignments.unpacked()?),
                     Some(Message::LogSubscription(subscription)) => logs.take(subscription),
                     Some(Message::Redirect(redirect)) => {
                         managers.redirect(Some(redirect.address));
@@ -257,14 +255,21 @@ async fn hold(
                     }
                     Some(Message::HeartbeatAck(ack)) => {
                         heard = Instant::now();
-                        node.lease.heard(ack.number);
+                        answered = Some(ack.number);
                     }
                     None => {}
                 }
             }
-            // The same as before, with other nodes where they are now.
-            Ok(()) = hosts.changed() => tasks.apply(Assignments::default()).await,
+            Some(sequence) = orders.followed() => {
+                is_in_step = true;
+                outbound.send(wrap(agent_message::Message::Ack(AssignmentsAck { sequence }))).await?;
+            }
+            Ok(()) = hosts.changed() => orders.repeat(),
             _ = renewed.changed() => return Ok(End::Renewed),
+        }
+        // Until then a task that waits for a lease may be one that runs elsewhere by now.
+        if let Some(number) = answered.take_if(|_| is_in_step) {
+            node.lease.heard(number);
         }
     }
 }

@@ -105,14 +105,14 @@ impl Tasks {
     pub(crate) async fn resume(&mut self) {
         let kept = self.node.statuses.assignments();
         if !kept.changes.is_empty() {
-            self.apply(kept).await;
+            self.apply(vec![kept]).await;
         }
     }
 
     /// Brings the node to what a manager has assigned: the network first, so that no task starts
     /// without its rules and no endpoint stops before others have been told.
-    pub(crate) async fn apply(&mut self, assignments: Assignments) {
-        self.assigned.take(assignments);
+    pub(crate) async fn apply(&mut self, assignments: Vec<Assignments>) {
+        assignments.into_iter().for_each(|one| self.assigned.take(one));
         self.assigned.note_ends(|task| self.node.statuses.status(task));
         self.keep_payloads();
         let hostname = |task: &Task| template::hostname(&self.node, task);

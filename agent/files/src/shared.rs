@@ -143,12 +143,21 @@ fn identity(path: &Path) -> Option<Identity> {
     Some((found.dev(), found.ino()))
 }
 
-/// Walks as the kernel does, until a name is to be looked up in one of the folders; and on through real folders for as long
-/// as a `..` is to come, by which the path may leave it again.
+/// The first folder of that kind that a path passes through.
+pub fn passed(path: &Path, is_such: impl Fn(&Path) -> bool) -> Option<PathBuf> {
+    enter_where(path, |folder| Some(is_such(folder))).map(|entrance| entrance.folder)
+}
+
 fn enter(path: &Path, folders: &[Identity]) -> Option<Entrance> {
     if folders.is_empty() {
         return None;
     }
+    enter_where(path, |folder| Some(folders.contains(&identity(folder)?)))
+}
+
+/// Walks as the kernel does, until a name is to be looked up in one of the folders; and on through real folders for as long
+/// as a `..` is to come, by which the path may leave it again.
+fn enter_where(path: &Path, is_one: impl Fn(&Path) -> Option<bool>) -> Option<Entrance> {
     let (mut here, mut rest) = (PathBuf::from("/"), std::path::absolute(path).ok()?);
     let mut entered: Option<Entrance> = None;
     let mut links = 0;
@@ -166,7 +175,7 @@ fn enter(path: &Path, folders: &[Identity]) -> Option<Entrance> {
             // Its links do not say where they lead.
             Component::Normal(_) if here == Path::new("/proc") => return entered,
             Component::Normal(name) => {
-                if entered.is_none() && folders.contains(&identity(&here)?) {
+                if entered.is_none() && is_one(&here)? {
                     entered = Some(Entrance { folder: here.clone(), rest: rest.clone() });
                 }
                 let may_leave = parts.any(|part| part == Component::ParentDir);

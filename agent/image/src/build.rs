@@ -19,7 +19,6 @@
 
 mod apart;
 mod arguments;
-mod aside;
 mod chmod;
 mod command;
 mod context;
@@ -83,7 +82,7 @@ use report::Report;
 use result::Finished;
 use solver::Solver;
 
-use self::aside::aside;
+use crate::aside::aside;
 use crate::error::ImageError;
 use crate::reference::Reference;
 use crate::registry::{Logins, Reach};

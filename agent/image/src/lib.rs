@@ -35,6 +35,7 @@
 //! One process at a time may open a folder; whoever opens it sees to that.
 
 mod arrivals;
+mod aside;
 mod assemble;
 pub mod build;
 mod commit;

@@ -64,6 +64,11 @@ impl Records {
         Ok(())
     }
 
+    /// Whether all that was saved outlives a reboot.
+    pub(crate) fn is_on_disk(&self) -> bool {
+        !*self.lock()
+    }
+
     /// Has what is in the spare folder go to the disk as soon as that takes it.
     fn catch_up(&self, is_catching_up: &mut bool) {
         let this = self.clone();
@@ -188,7 +193,7 @@ mod tests {
         fs::remove_file(&disk).unwrap();
         fs::rename(dir.path().join("away"), &disk).unwrap();
         assert_eq!(records.read("a").unwrap(), b"new", "the disk has the old one");
-        while *records.lock() {
+        while !records.is_on_disk() {
             thread::sleep(AGAIN / 10);
         }
         assert_eq!(fs::read(disk.join("a")).unwrap(), b"new", "it outlives a reboot");

@@ -97,6 +97,20 @@ impl StatusStore {
         }
     }
 
+    /// Whether an agent would know all that this one does, after a reboot.
+    pub(crate) fn is_on_disk(&self) -> bool {
+        let unsaved = lock(&self.unsaved);
+        let is_saved = !unsaved.assignments && unsaved.tasks.is_empty();
+        is_saved && self.own.is_on_disk() && self.tasks.is_on_disk()
+    }
+
+    /// Waits until it would.
+    pub(crate) async fn until_on_disk(&self) {
+        while !self.is_on_disk() {
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+
     /// Writes all that is not on disk yet.
     fn save(&self) -> io::Result<()> {
         let (mut unsaved, mut saved) = (lock(&self.unsaved), Ok(()));

@@ -165,6 +165,14 @@ impl Worker {
         // On disk before it starts: they stay its own when the agent starts anew.
         self.status.ports = container::pick_ports(&self.node, &self.task).await?;
         self.report(TaskState::Starting, "starting");
+        // The files of a task that the disk does not tell of are taken for what a crash has left.
+        if !self.node.statuses.is_on_disk() {
+            self.report(TaskState::Starting, "waits for room on the node's disk");
+            tokio::select! {
+                () = self.node.statuses.until_on_disk() => {}
+                () = Self::until_unwanted(&mut desired) => return Err(Refusal::Unwanted),
+            }
+        }
         let taken_over = inheritance::take_over(&self.node, &self.task, &prepared).await;
         let inherited = taken_over.map_err(Refusal::Rejected)?;
         // From here on the files are this one's, whatever becomes of it.

@@ -11,7 +11,6 @@ use shoal_dockerfile::{
 };
 use shoal_proto::platform::Platform;
 
-use super::aside::aside;
 use super::chmod::Chmod;
 use super::context::Opened;
 use super::early::Coming;
@@ -26,6 +25,7 @@ use super::plan::{self, Manner};
 use super::put::{MOST_OPENED, Put, Wanted, all_of};
 use super::report::Step;
 use super::solver::{Given, Past, Solver, Stage};
+use crate::aside::aside;
 use crate::assemble::configuration_for;
 use crate::digest::Digest;
 use crate::error::ImageError;

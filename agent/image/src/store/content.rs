@@ -19,6 +19,7 @@ use super::snapshot::{self, Holding};
 use super::staging::Staging;
 use super::waiting;
 use crate::arrivals::Arrivals;
+use crate::aside::aside;
 use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::layer::{Compression, Unpacked};
@@ -181,7 +182,9 @@ impl Content {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        // Who has it may wait for the disk, as long as a container keeps that busy.
+        let state = self.state.try_lock().ok().map_or_else(|| aside(|| self.state.lock()), Ok);
+        state.unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn number(&self) -> u64 {

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use shoal_compose::Stack;
-use shoal_files::shared::{Shared, is_hosts_own, is_within, leads_out};
+use shoal_files::shared::{Shared, is_hosts_own, is_within, leads_out, passed};
 
 use crate::command::build::place::Foreign;
 
@@ -15,8 +15,6 @@ use crate::command::build::place::Foreign;
 pub(super) struct Written {
     /// Each with a service that does.
     folders: Vec<(String, String)>,
-    /// Without those that have the compose file: who can write that asks for what he likes.
-    watched: Shared,
     compose_file: Option<PathBuf>,
 }
 
@@ -26,15 +24,17 @@ impl Written {
     }
 
     /// Of the paths that services mount to write to, each with the service's name.
-    pub(super) fn among(mut folders: Vec<(String, String)>, compose_file: &str) -> Self {
+    pub(super) fn among(named: Vec<(String, String)>, compose_file: &str) -> Self {
+        let mut folders = Vec::new();
+        for (path, service) in named {
+            folders.extend(meant_by(&path).into_iter().map(|path| (path, service.clone())));
+        }
         folders.retain(|(path, _)| {
             let is_file = std::fs::metadata(path).is_ok_and(|found| !found.is_dir());
             !is_file && !is_hosts_own(Path::new(path))
         });
         let compose_file = Some(compose_file).filter(|file| *file != "-").map(PathBuf::from);
-        let mut written = Self { folders, watched: Shared::default(), compose_file };
-        written.watched = Shared::of(&written.watched_with([]));
-        written
+        Self { folders, compose_file }
     }
 
     /// For builds: with their contexts.
@@ -42,6 +42,13 @@ impl Written {
         Foreign::of(self.watched_with(contexts))
     }
 
+    /// Those that a path may pass through: a volume's folder is one, whoever mounts it.
+    fn on_the_way(&self, path: &Path) -> Shared {
+        let volume = passed(path, is_volume).map(|folder| folder.display().to_string());
+        Shared::of(&self.watched_with(volume))
+    }
+
+    /// Without those that have the compose file: who can write that asks for what he likes.
     fn watched_with(&self, more: impl IntoIterator<Item = String>) -> Vec<String> {
         let has_file = |path: &String| {
             self.compose_file.as_ref().is_some_and(|file| is_within(file, Path::new(path)))
@@ -62,12 +69,14 @@ impl Written {
 
     /// Whether a link on its way may be a container's.
     pub(super) fn has(&self, path: &str) -> bool {
-        !matches!(self.watched.entrance(Path::new(path)), Ok(None))
+        let path = Path::new(path);
+        !matches!(self.on_the_way(path).entrance(path), Ok(None))
     }
 
     /// A file to read, by no such link that leads out of its folder.
     pub(super) fn open(&self, path: &str) -> io::Result<File> {
-        self.watched.open(Path::new(path)).map_err(|error| match leads_out(&error) {
+        let path = Path::new(path);
+        self.on_the_way(path).open(path).map_err(|error| match leads_out(&error) {
             true => io::Error::other(
                 "a link leads out of a folder that a service writes to; if it is yours, name what it leads to",
             ),
@@ -76,11 +85,54 @@ impl Written {
     }
 }
 
+/// Whether it has a volume's files, of an agent's or of Docker's.
+fn is_volume(folder: &Path) -> bool {
+    folder.ends_with("_data")
+        && folder.ancestors().nth(2).is_some_and(|all| all.ends_with("volumes"))
+}
+
+/// The path, and all that are there which its placeholders may stand for.
+fn meant_by(path: &str) -> Vec<String> {
+    let mut all = vec![path.to_owned()];
+    let Some((before, rest)) = path.split_once("{{") else { return all };
+    let (parent, start) = before.rsplit_once('/').unwrap_or((".", before));
+    // The name goes on to the next slash that is in no placeholder.
+    let mut after = rest.split_once("}}").map_or("", |(_, after)| after);
+    while let Some((_, inner)) = after.split_once("{{").filter(|(plain, _)| !plain.contains('/')) {
+        after = inner.split_once("}}").map_or("", |(_, after)| after);
+    }
+    let (end, below) = after.split_at(after.find('/').unwrap_or(after.len()));
+    let names = std::fs::read_dir(format!("{parent}/")).into_iter().flatten().flatten();
+    for name in names.filter_map(|entry| entry.file_name().into_string().ok()) {
+        if name.starts_with(start) && name.ends_with(end) && !name.contains("{{") {
+            all.extend(meant_by(&format!("{parent}/{name}{below}")));
+        }
+    }
+    all
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn no_link_leads_out_of_a_volume_or_of_what_a_placeholder_stands_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name).display().to_string();
+        std::fs::write(at("secret"), "").unwrap();
+        let mounted = at("srv/app{{.Task.Slot}}-{{.Node.ID}}.d/{{.Service.Name}}");
+        for (folder, is_open) in
+            [("srv/app1-x.d/web", false), ("volumes/certs/_data", false), ("srv/other.d/web", true)]
+        {
+            std::fs::create_dir_all(at(folder)).unwrap();
+            let key = at(&format!("{folder}/key"));
+            symlink(at("secret"), &key).unwrap();
+            let written = Written::among(vec![(mounted.clone(), "web".to_owned())], "-");
+            assert_eq!(written.open(&key).is_ok(), is_open, "{folder}");
+        }
+    }
 
     #[test]
     fn a_folder_is_written_to_by_whatever_name() {
