@@ -121,6 +121,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let keeper = node.clone();
     tokio::spawn(async move { keeper.statuses.catch_up().await });
     tasks.resume().await;
+    let tasks = Arc::new(tokio::sync::Mutex::new(tasks));
     singles.resume().await;
     // Who has asked meanwhile has waited: what is made now would have been taken for an earlier agent's.
     let people = serve::people(socket, apis, stop.clone());
@@ -134,7 +135,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
 
     let part = async {
         let membership = unlocked(&config, &identity, &address, &role, &mut attempted).await?;
-        take_part(&config, membership, &node, &mut tasks, &role, &managers, known).await
+        take_part(&config, membership, &node, Arc::clone(&tasks), &role, &managers, known).await
     };
     let ended = tokio::select! {
         ended = &mut people => ended.map_err(anyhow::Error::from).flatten(),
@@ -155,6 +156,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     if let Err(error) = node.images.settle().await {
         tracing::error!(%error, "images that were made last would not outlive the host's end");
     }
+    let tasks = tasks.lock().await;
     if systemd::ends_host().await {
         shutdown::end_containers(&tasks, &singles).await;
         return ended;
@@ -224,7 +226,7 @@ async fn take_part(
     config: &Config,
     membership: Membership,
     node: &Node,
-    tasks: &mut Tasks,
+    tasks: Arc<tokio::sync::Mutex<Tasks>>,
     role: &OwnRole,
     managers: &Managers,
     known: watch::Sender<Option<Credentials>>,

@@ -5,6 +5,7 @@ mod logs;
 mod orders;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, bail};
@@ -17,12 +18,12 @@ use shoal_proto::v1::{
     AgentMessage, Assignments, AssignmentsAck, Heartbeat, Hello, Inventory, NodeRole, PortProtocol,
     Standing, StatusUpdate, TakenPort, agent_message,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
-use self::orders::Orders;
+use self::orders::{Followed, Orders};
 use crate::managers::Managers;
 use crate::membership::NodeFolder;
 use crate::node::Node;
@@ -64,7 +65,7 @@ enum End {
 /// Keeps a session, one after the other, for as long as the agent runs.
 pub(crate) async fn run(
     node: Node,
-    tasks: &mut Tasks,
+    tasks: Arc<Mutex<Tasks>>,
     managers: &Managers,
     credentials: &Credentials,
     folder: &NodeFolder,
@@ -73,10 +74,9 @@ pub(crate) async fn run(
     // A manager may send a node on to one that has just lost its part: not for ever at once.
     let mut redirects = 0;
     let mut tries = 0;
+    let orders = Orders::new(tasks);
     loop {
-        let (orders, work) = Orders::new(tasks);
-        let session = hold(&node, orders, managers, credentials, folder, &mut pace);
-        match tokio::join!(session, work).0 {
+        match hold(&node, &orders, managers, credentials, folder, &mut pace).await {
             Ok(End::Redirected) if redirects < MAX_REDIRECTS => {
                 redirects += 1;
                 continue;
@@ -153,7 +153,7 @@ async fn connect(
 
 async fn hold(
     node: &Node,
-    mut orders: Orders,
+    orders: &Orders,
     managers: &Managers,
     credentials: &Credentials,
     folder: &NodeFolder,
@@ -192,7 +192,10 @@ async fn hold(
             if is_removed(&status) {
                 managers.note_removed(true);
                 // What it ran runs elsewhere.
-                orders.give(Assignments { full: true, ..Assignments::default() });
+                orders.give(
+                    Assignments { full: true, ..Assignments::default() },
+                    &Followed::default(),
+                );
             }
             bail!("the manager refuses the session: {}", status.message());
         }
@@ -206,6 +209,7 @@ async fn hold(
     let mut images = share::Report::new(&node.images);
     node.lease.begin();
     let mut heard = Instant::now();
+    let (follower, mut followed) = watch::channel(0);
     // The last heartbeat that was answered, and whether the session's first assignments have been followed.
     let (mut answered, mut is_in_step) = (None, false);
     loop {
@@ -244,7 +248,7 @@ async fn hold(
                             heartbeat = tokio::time::interval(std_duration(period).max(Duration::from_millis(100)));
                         }
                     }
-                    Some(Message::Assignments(assignments)) => orders.give(assignments.unpacked()?),
+                    Some(Message::Assignments(assignments)) => orders.give(assignments.unpacked()?, &follower),
                     Some(Message::LogSubscription(subscription)) => logs.take(subscription),
                     Some(Message::Redirect(redirect)) => {
                         managers.redirect(Some(redirect.address));
@@ -260,7 +264,8 @@ async fn hold(
                     None => {}
                 }
             }
-            Some(sequence) = orders.followed() => {
+            Ok(()) = followed.changed() => {
+                let sequence = *followed.borrow_and_update();
                 is_in_step = true;
                 outbound.send(wrap(agent_message::Message::Ack(AssignmentsAck { sequence }))).await?;
             }

@@ -598,3 +598,29 @@ fn who_is_on_a_network_that_goes_with_its_stack_goes_on_with_its_others() {
     let finds = || agent.ctl(&["exec", "one", "nslookup", "-type=a", "one."]).code;
     until("names are answered there", finds, |code| *code == 0);
 }
+
+#[test]
+fn a_node_whose_firewall_is_slow_is_not_lost() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::prepare();
+    let [programs, slow, waits] = ["bin", "slow", "waits"].map(|name| agent.dir().join(name));
+    fs::create_dir(&programs).unwrap();
+    let path = std::env::var("PATH").unwrap();
+    for name in ["nft", "iptables-restore", "iptables-nft-restore", "iptables-legacy-restore"] {
+        let (slow, waits) = (slow.display(), waits.display());
+        let script = format!(
+            "#!/bin/sh\nrm {slow} 2>/dev/null && sleep 6 && touch {waits}\nPATH='{path}' exec {name} \"$@\"\n"
+        );
+        fs::write(programs.join(name), script).unwrap();
+        fs::set_permissions(programs.join(name), Permissions::from_mode(0o755)).unwrap();
+    }
+    agent.set_environment(&[("PATH", &format!("{}:{path}", programs.display()))]);
+    agent.restart();
+    agent.import_busybox();
+    fs::write(&slow, "").unwrap();
+    agent.must(&["service", "create", "-q", "--init", "-p", "8080:80", "busybox", "sleep", "1000"]);
+    assert!(waits.exists() && !agent.log().contains("nodes are down"), "{}", agent.log());
+}

@@ -4,11 +4,11 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, ResolveFlags, mkdirat};
+use rustix::fs::{Mode, OFlags, ResolveFlags, fstat, mkdirat};
 use rustix::io::Errno;
 
 use crate::{Folder, split};
@@ -41,7 +41,9 @@ impl Shared {
     pub fn of<P: AsRef<Path>>(folders: &[P]) -> Self {
         let folders = folders.iter().map(AsRef::as_ref);
         let found: Vec<_> = folders.filter_map(|path| Some((path, identity(path)?))).collect();
-        let all: Vec<Identity> = found.iter().map(|(_, identity)| *identity).collect();
+        let mut all: Vec<Identity> = found.iter().map(|(_, identity)| *identity).collect();
+        all.sort_unstable();
+        all.dedup();
         let outermost = found.iter().filter(|(path, _)| enter(path, &all).is_none());
         Self { outermost: outermost.map(|(_, identity)| *identity).collect(), all }
     }
@@ -61,17 +63,40 @@ impl Shared {
     /// # Errors
     /// EXDEV: a link leads out of one.
     pub fn open(&self, path: &Path) -> io::Result<fs::File> {
-        let Some(outermost) = self.entrance(path)? else { return fs::File::open(path) };
-        let file = outermost.regular(path)?;
-        // Who writes to an inner one need not be who has the one around it.
-        let inner = self.all.iter().filter_map(|folder| enter(path, &[*folder]));
-        for inner in inner.filter(|inner| *inner != outermost) {
-            let (own, found) = (inner.regular(path)?.metadata()?, file.metadata()?);
-            if (own.dev(), own.ino()) != (found.dev(), found.ino()) {
-                return Err(Errno::XDEV.into());
+        self.within_each(path, |entrance| entrance.regular(path))?
+            .map_or_else(|| fs::File::open(path), Ok)
+    }
+
+    /// Holds what a path means without opening it (`O_PATH`); none where it passes through none of them.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn find(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
+        self.within_each(path, |entrance| entrance.open(OFlags::PATH, ResolveFlags::empty()))
+    }
+
+    /// Where the path comes into each of them that it passes through.
+    pub fn entrances(&self, path: &Path) -> impl Iterator<Item = Entrance> {
+        self.all.iter().filter_map(|folder| enter(path, &[*folder]))
+    }
+
+    /// What `open` finds beneath all of those alike: who writes to an inner one need not be who has the one around it.
+    fn within_each<T: AsFd>(
+        &self,
+        path: &Path,
+        open: impl Fn(&Entrance) -> io::Result<T>,
+    ) -> io::Result<Option<T>> {
+        let Some(outermost) = self.entrance(path)? else { return Ok(None) };
+        let identity = |opened: &T| fstat(opened).map(|found| (found.st_dev, found.st_ino));
+        let found = open(&outermost);
+        for inner in self.entrances(path).filter(|inner| *inner != outermost) {
+            match (open(&inner), &found) {
+                (Ok(own), Ok(found)) if identity(&own)? == identity(found)? => {}
+                (Err(error), Err(_)) if !leads_out(&error) => {}
+                _ => return Err(Errno::XDEV.into()),
             }
         }
-        Ok(file)
+        found.map(Some)
     }
 }
 
@@ -143,9 +168,14 @@ fn identity(path: &Path) -> Option<Identity> {
     Some((found.dev(), found.ino()))
 }
 
-/// The first folder of that kind that a path passes through.
-pub fn passed(path: &Path, is_such: impl Fn(&Path) -> bool) -> Option<PathBuf> {
-    enter_where(path, |folder| Some(is_such(folder))).map(|entrance| entrance.folder)
+/// The folder with a volume's files, an agent's or Docker's, that a path passes through: some container writes to that.
+#[must_use]
+pub fn volume_on_the_way(path: &Path) -> Option<PathBuf> {
+    let is_volume = |folder: &Path| {
+        let all = folder.ancestors().nth(2);
+        Some(folder.ends_with("_data") && all.is_some_and(|all| all.ends_with("volumes")))
+    };
+    enter_where(path, is_volume).map(|entrance| entrance.folder)
 }
 
 fn enter(path: &Path, folders: &[Identity]) -> Option<Entrance> {
@@ -288,6 +318,7 @@ mod tests {
         ] {
             let shared = Shared::of(&folders.map(|folder| top.join(folder)));
             assert!(leads_out(&shared.open(&top.join(link)).unwrap_err()), "{link}");
+            assert!(leads_out(&shared.find(&top.join(link)).unwrap_err()), "{link}");
         }
     }
 

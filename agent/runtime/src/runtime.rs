@@ -285,18 +285,24 @@ impl Runtime {
     /// A process that can't be killed.
     pub fn kill_all(&self, id: &str) -> Result<(), RuntimeError> {
         self.check_exists(id)?;
-        // First: one of them may be what the shim waits for.
-        let killed = self.group(id).kill().map_err(RuntimeError::io("kill", &self.dir(id)));
+        // Both at once: one in the group may be what the shim waits for, or keep the group's folder locked.
+        thread::scope(|scope| {
+            let first = thread::Builder::new().spawn_scoped(scope, || self.kill_first(id));
+            let killed = self.group(id).kill().map_err(RuntimeError::io("kill", &self.dir(id)));
+            let first = first.ok().and_then(|first| first.join().ok());
+            first.unwrap_or_else(|| self.kill_first(id)).and(killed)
+        })
+    }
+
+    /// Has the shim kill the first process.
+    fn kill_first(&self, id: &str) -> Result<(), RuntimeError> {
         let number = [libc::SIGKILL as u8];
-        let hangs = match self.request_within(id, Request::Signal, &number, Some(KILL_PATIENCE)) {
-            Ok(_) => false,
-            Err(RuntimeError::Shim { source, .. }) => is_late(&source),
+        match self.request_within(id, Request::Signal, &number, Some(KILL_PATIENCE)) {
+            Err(RuntimeError::Shim { source, .. }) if is_late(&source) => self.end_shim(id),
+            Ok(_) | Err(RuntimeError::Shim { .. }) => {}
             Err(error) => return Err(error),
-        };
-        if hangs {
-            self.end_shim(id);
         }
-        killed
+        Ok(())
     }
 
     /// Kills a container's shim, by the socket that it listens on: as long as somebody does, the number is its

@@ -19,6 +19,7 @@ use std::time::Duration;
 use nix::fcntl::OFlag;
 use nix::sys::pthread::pthread_kill;
 use nix::sys::signal::Signal;
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use tokio::io::copy_bidirectional;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -50,7 +51,7 @@ impl Relays {
                 "a command has {MOST_SOCKETS} of them at the most"
             )));
         }
-        let agent = hold(agent)?;
+        let agent = hold_by_no_link(agent)?;
         if !agent.metadata()?.file_type().is_socket() {
             return Err(io::Error::other("there is no socket"));
         }
@@ -99,6 +100,16 @@ async fn wake_until_ended<T>(thread: JoinHandle<T>) -> io::Result<()> {
 /// Opens what can't be read as well.
 fn hold(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(OFlag::O_PATH.bits()).open(path)
+}
+
+/// The same from the root, or from that of a process (`/proc/PID/root`). A container may write to the socket's folder, and
+/// have put a link to the agent's own there since the build began.
+fn hold_by_no_link(path: &Path) -> io::Result<File> {
+    let parts = if path.starts_with("/proc") { 4 } else { 1 };
+    let (root, rest): (PathBuf, PathBuf) =
+        (path.iter().take(parts).collect(), path.iter().skip(parts).collect());
+    let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
+    Ok(openat2(hold(&root)?, rest, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how)?.into())
 }
 
 /// A short name: that of a socket has 107 bytes at the most (unix(7)), and folders may have long ones.
@@ -153,6 +164,8 @@ mod tests {
         let mut answer = String::new();
         client.read_to_string(&mut answer).await.unwrap();
         assert_eq!(answer, "keys");
+        std::os::unix::fs::symlink(&agent, deep.join("link")).unwrap();
+        assert!(relays.lead(&deep.join("other"), &deep.join("link"), 0o600, owner).is_err());
         assert!(relays.lead(&deep.join("file"), dir.path(), 0o600, owner).is_err());
     }
 

@@ -109,6 +109,7 @@ pub(crate) async fn provide_volumes(
     }
     let has_own_users = has_own_users(node, spec);
     let (node, id, holder) = (node.clone(), id.to_owned(), holder.to_owned());
+    let spec = spec.clone();
     let provide = move || {
         let volumes =
             all.iter().filter_map(|mount| Some((mount, volume(&node.volumes, &id, mount)?)));
@@ -117,7 +118,7 @@ pub(crate) async fn provide_volumes(
             Ok((mount, files.map_err(|error| error.to_string())?, name))
         });
         let volumes = volumes.collect::<Result<Vec<_>, String>>()?;
-        let sources = Sources::of(&node, &id, &all, has_own_users);
+        let sources = Sources::of(&node, &id, &all, &spec);
         let mut held = Vec::new();
         let provided = volumes.into_iter().map(|(mount, mut files, name)| {
             if let Some(source @ Source::Within(..)) = sources.find(mount)? {
@@ -223,7 +224,7 @@ pub(crate) fn stopped_files(
             }
         }
     }
-    let sources = Sources::of(node, id, &all, has_own_users(node, spec));
+    let sources = Sources::of(node, id, &all, spec);
     let mounts = build(node, id, &mounts, &sources)?;
     Ok(StoppedFiles { rootfs, mounts, read_only: spec.read_only })
 }

@@ -7,11 +7,15 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{OFlags, ResolveFlags};
 use shoal_files::shared::{Entrance, Shared, is_hosts_own, is_within, leads_out};
-use shoal_proto::v1::{Mount, MountType};
+use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::spec;
 
-use super::mounts::{clean, volume};
+use super::mounts::{clean, has_own_users, volume};
 use crate::node::Node;
+use crate::task::payloads;
+
+/// Files that every container is given.
+const OWN_FILES: [&str; 3] = ["/etc/hostname", "/etc/hosts", "/etc/resolv.conf"];
 
 /// The sources of one container's mounts.
 pub(super) struct Sources<'a> {
@@ -19,6 +23,10 @@ pub(super) struct Sources<'a> {
     /// Of those that are made of something of the host's.
     paths: Vec<(&'a Mount, PathBuf)>,
     writable: Shared,
+    /// Those that it can write to, by their numbers in `paths`.
+    written: Vec<usize>,
+    /// Places in the container of the files that it is given.
+    files: Vec<PathBuf>,
     has_own_users: bool,
 }
 
@@ -32,7 +40,7 @@ pub(super) enum Source {
 
 impl<'a> Sources<'a> {
     /// `all` are the container's mounts, whose volumes are there.
-    pub(super) fn of(node: &Node, container: &str, all: &'a [Mount], has_own_users: bool) -> Self {
+    pub(super) fn of(node: &Node, container: &str, all: &'a [Mount], spec: &ContainerSpec) -> Self {
         let path = |mount: &Mount| match mount.r#type() {
             MountType::Bind => Some(PathBuf::from(&mount.source)),
             _ => node.volumes.bound(&volume(&node.volumes, container, mount)?),
@@ -40,11 +48,15 @@ impl<'a> Sources<'a> {
         // As in Docker: `project/deploy/..` is the project, whatever becomes of `deploy`.
         let plain = |path: PathBuf| if path.is_absolute() { clean(&path) } else { path };
         let paths: Vec<_> = all.iter().filter_map(|one| Some((one, plain(path(one)?)))).collect();
-        let writable =
-            paths.iter().filter(|(one, _)| !one.read_only || one.recursive == "writable");
-        let writable = writable.map(|(_, path)| path).filter(|path| !is_hosts_own(path));
-        let writable = Shared::of(&writable.collect::<Vec<_>>());
-        Self { all, paths, writable, has_own_users }
+        let is_written = |number: &usize| {
+            let (one, path) = &paths[*number];
+            (!one.read_only || one.recursive == "writable") && !is_hosts_own(path)
+        };
+        let written: Vec<usize> = (0..paths.len()).filter(is_written).collect();
+        let writable = Shared::of(&written.iter().map(|one| &paths[*one].1).collect::<Vec<_>>());
+        let given = spec.payloads.iter().filter(|used| used.env.is_empty()).map(payloads::target);
+        let files = given.chain(OWN_FILES.map(PathBuf::from)).collect();
+        Self { all, paths, writable, written, files, has_own_users: has_own_users(node, spec) }
     }
 
     /// That of a mount; none where it is nothing of the host's.
@@ -79,19 +91,29 @@ impl<'a> Sources<'a> {
         {
             return Err(refuse(&entrance.folder.to_string_lossy()));
         }
-        let refused = match self.has_own_users || self.has_guarded_part(&entrance.folder) {
-            true => ResolveFlags::NO_SYMLINKS,
-            false => ResolveFlags::empty(),
-        };
+        // The outer one of two may be less open to the container than its mount says.
+        let is_nested = self.writable.entrances(path).nth(1).is_some();
+        let refused =
+            match is_nested || self.has_own_users || self.has_guarded_part(&entrance.folder) {
+                true => ResolveFlags::NO_SYMLINKS,
+                false => ResolveFlags::empty(),
+            };
         Ok(Source::Within(entrance, refused))
     }
 
-    /// Whether it is of a part of a volume that the container can write to by another mount too, which may be of the part
+    /// Whether it is of a part of a volume that the container can write to by another mount too, of whatever kind, which may be of the part
     /// around it: a link there would lead to all the rest.
     pub(super) fn is_part_of_writable(&self, mount: &Mount) -> bool {
         let is_same = |one: &&Mount| (one.r#type, &one.source) == (mount.r#type, &mount.source);
         let mut same = self.all.iter().filter(is_same);
-        !mount.subpath.is_empty() && same.any(|one| one.target != mount.target && !one.read_only)
+        let is_on_the_way = |path: &Path| {
+            let mut written = self.written.iter().map(|one| &self.paths[*one]);
+            written.any(|(one, folder)| one.target != mount.target && is_within(path, folder))
+        };
+        let of_host = self.paths.iter().find(|(one, _)| one.target == mount.target);
+        !mount.subpath.is_empty()
+            && (same.any(|one| one.target != mount.target && !one.read_only)
+                || of_host.is_some_and(|(_, path)| is_on_the_way(&path.join(&mount.subpath))))
     }
 
     /// Whether the container is kept from a part of a folder that it can write to: by what is mounted over that part, or
@@ -105,6 +127,7 @@ impl<'a> Sources<'a> {
             !outer.recursive.is_empty()
                 || !outer.subpath.is_empty()
                 || self.all.iter().any(is_below)
+                || self.files.iter().any(|file| file.starts_with(&outer.target))
         })
     }
 }

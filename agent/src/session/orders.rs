@@ -1,52 +1,54 @@
 //! Assignments between their coming and their being followed. That takes the disk and the firewall, which a container can
-//! keep busy: the session goes on meanwhile, or the node would count as down, and all of its tasks be made anew.
+//! keep busy: sessions go on and begin meanwhile, or the node would count as down, and all of its tasks be made anew.
+
+use std::sync::Arc;
 
 use shoal_proto::v1::Assignments;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::task::JoinSet;
 
 use crate::task::Tasks;
 
-/// The session's end.
+/// The sequence of the last of a session's assignments that were followed.
+pub(super) type Followed = watch::Sender<u64>;
+
+/// None: the same as before.
+type Order = Option<(Assignments, Followed)>;
+
+/// Has them followed in their order, as long as this is there.
 pub(super) struct Orders {
-    /// None: the same as before.
-    waiting: mpsc::UnboundedSender<Option<Assignments>>,
-    /// The sequence of the last that was followed.
-    followed: watch::Receiver<Option<u64>>,
+    waiting: mpsc::UnboundedSender<Order>,
+    _work: JoinSet<()>,
 }
 
 impl Orders {
-    /// With the work that follows them, in their order. That ends when this is dropped, but not in the midst of one.
-    pub(super) fn new(tasks: &mut Tasks) -> (Self, impl Future<Output = ()>) {
-        let (waiting, mut queue) = mpsc::unbounded_channel::<Option<Assignments>>();
-        let (done, followed) = watch::channel(None);
-        let work = async move {
-            let mut all = Vec::new();
-            // All that has come meanwhile at once: a slow node does not fall behind.
-            while queue.recv_many(&mut all, usize::MAX).await > 0 {
-                let all: Vec<Assignments> = all.drain(..).flatten().collect();
-                let sequence = all.last().map(|last| last.sequence);
-                tasks.apply(all).await;
-                if sequence.is_some() {
-                    done.send_replace(sequence);
-                }
-            }
-        };
-        (Self { waiting, followed }, work)
+    pub(super) fn new(tasks: Arc<Mutex<Tasks>>) -> Self {
+        let (waiting, queue) = mpsc::unbounded_channel();
+        let mut work = JoinSet::new();
+        work.spawn(follow(tasks, queue));
+        Self { waiting, _work: work }
     }
 
-    pub(super) fn give(&self, assignments: Assignments) {
-        // The work outlives this.
-        let _ = self.waiting.send(Some(assignments));
+    pub(super) fn give(&self, assignments: Assignments, followed: &Followed) {
+        // The work lasts as long as this.
+        let _ = self.waiting.send(Some((assignments, followed.clone())));
     }
 
     /// Has the last ones followed again: other nodes are elsewhere now.
     pub(super) fn repeat(&self) {
         let _ = self.waiting.send(None);
     }
+}
 
-    /// Waits until more have been followed; returns the sequence of the last.
-    pub(super) async fn followed(&mut self) -> Option<u64> {
-        self.followed.changed().await.ok()?;
-        *self.followed.borrow_and_update()
+async fn follow(tasks: Arc<Mutex<Tasks>>, mut queue: mpsc::UnboundedReceiver<Order>) {
+    let mut come = Vec::new();
+    // All that has come meanwhile at once: a slow node does not fall behind.
+    while queue.recv_many(&mut come, usize::MAX).await > 0 {
+        let (all, sessions): (Vec<Assignments>, Vec<Followed>) = come.drain(..).flatten().unzip();
+        let sequences: Vec<u64> = all.iter().map(|one| one.sequence).collect();
+        tasks.lock().await.apply(all).await;
+        for (session, sequence) in sessions.into_iter().zip(sequences) {
+            session.send_replace(sequence);
+        }
     }
 }

@@ -10,8 +10,10 @@ use shoal_proto::mac;
 use shoal_proto::time::std_duration;
 use shoal_proto::v1::{
     ContainerSpec, GenericResource, InterfaceSpec, Network, PortSpec, PullPolicy, Task, TaskSpec,
+    TaskState,
 };
 use shoal_runtime::ContainerState;
+use tokio::sync::watch;
 
 use super::assigned;
 use super::worker::Refusal;
@@ -143,6 +145,7 @@ pub(super) async fn start(
     task: &Task,
     networks: &BTreeMap<String, Network>,
     image: Image,
+    desired: &watch::Receiver<TaskState>,
 ) -> Result<u32, Refusal> {
     let mut filled_in = task.clone();
     template::fill_in(node, &mut filled_in).map_err(Refusal::Rejected)?;
@@ -199,14 +202,24 @@ pub(super) async fn start(
         place: &place,
         console_size: (0, 0),
     };
+    let is_unwanted = |desired: &TaskState| *desired > TaskState::Running;
     let lease = async {
-        match task.spec.as_ref().is_some_and(|spec| spec.fenced) {
-            true => fence::begin(node, &task.id).await,
+        if task.spec.as_ref().is_some_and(|spec| spec.fenced) {
+            let mut desired = desired.clone();
+            tokio::select! {
+                begun = fence::begin(node, &task.id) => begun?,
+                true = async { desired.wait_for(is_unwanted).await.is_ok() } => {}
+            }
+        }
+        // A node that comes back hears of that before it has a lease: another may run in this one's place.
+        match is_unwanted(&desired.borrow()) {
+            true => Err(StartError::Setup("it is not wanted any more".to_owned())),
             false => Ok(()),
         }
     };
     let started = container::start(node, &wanted, snapshot, &interfaces, lease).await;
     started.map(|started| started.pid).map_err(|error| match error {
+        StartError::Setup(_) if is_unwanted(&desired.borrow()) => Refusal::Unwanted,
         StartError::Exec { code, message } => Refusal::Failed(message, code),
         StartError::Setup(message) => Refusal::Rejected(message),
     })

@@ -142,7 +142,7 @@ fn owner(
 }
 
 /// Where the file is in the container.
-fn target(used: &PayloadReference) -> PathBuf {
+pub(crate) fn target(used: &PayloadReference) -> PathBuf {
     place(used.kind(), if used.target.is_empty() { &used.name } else { &used.target })
 }
 

@@ -162,17 +162,12 @@ impl Worker {
             // The agent ends: the next one goes on from here.
             Err(_) => std::future::pending().await,
         }
+        // Before it counts as started, as an agent that starts anew would take it for lost.
+        self.until_on_disk().await?;
         // On disk before it starts: they stay its own when the agent starts anew.
         self.status.ports = container::pick_ports(&self.node, &self.task).await?;
         self.report(TaskState::Starting, "starting");
-        // The files of a task that the disk does not tell of are taken for what a crash has left.
-        if !self.node.statuses.is_on_disk() {
-            self.report(TaskState::Starting, "waits for room on the node's disk");
-            tokio::select! {
-                () = self.node.statuses.until_on_disk() => {}
-                () = Self::until_unwanted(&mut desired) => return Err(Refusal::Unwanted),
-            }
-        }
+        self.until_on_disk().await?;
         let taken_over = inheritance::take_over(&self.node, &self.task, &prepared).await;
         let inherited = taken_over.map_err(Refusal::Rejected)?;
         // From here on the files are this one's, whatever becomes of it.
@@ -181,12 +176,26 @@ impl Worker {
         self.status.container_id.clone_from(&self.task.id);
         self.keep();
         self.claim = None;
-        let pid = container::start(&self.node, &self.task, &self.networks, prepared).await?;
+        let pid = container::start(&self.node, &self.task, &self.networks, prepared, &self.desired)
+            .await?;
         self.status.pid = pid;
         let started_at = SystemTime::now();
         match self.post_start().await? {
             Some(end) => Ok(end),
             None => self.supervise(started_at).await,
+        }
+    }
+
+    /// The files of a task that the disk does not tell of are taken for what a crash has left.
+    async fn until_on_disk(&mut self) -> Result<(), Refusal> {
+        if self.node.statuses.is_on_disk() {
+            return Ok(());
+        }
+        self.report(self.status.state(), "waits for room on the node's disk");
+        let mut desired = self.desired.clone();
+        tokio::select! {
+            () = self.node.statuses.until_on_disk() => Ok(()),
+            () = Self::until_unwanted(&mut desired) => Err(Refusal::Unwanted),
         }
     }
 

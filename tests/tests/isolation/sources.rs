@@ -66,6 +66,47 @@ fn a_source_stays_within_a_writable_one_however_they_are_spelled() {
     lab.judge();
 }
 
+#[test]
+fn a_link_leads_no_mount_to_what_is_kept_from_the_container() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["app/cache", "other"]);
+    put_link("../other", share.join("app/cache"));
+    for (name, flags) in [("all", "o=bind"), ("shown", "o=bind,ro")] {
+        let device = format!("device={text}");
+        lab.agent.must(&["volume", "create", "-o", "type=none", "-o", flags, "-o", &device, name]);
+    }
+    let (app, cache) = (format!("{text}/app:/app"), format!("{text}/app/cache:/cache"));
+    let changed = |file: &str| fs::remove_file(share.join(file)).ok().map(|()| file.to_owned());
+    let part = "src=all,volume-subpath=app/cache,dst=/cache";
+    lab.run(&["-v", &app, "--mount", part], &["touch", "/cache/marker"]);
+    lab.tried("a part of a volume in a mounted folder", changed("other/marker"));
+    lab.run(&["-v", "shown:/all", "-v", &app, "-v", &cache], &["touch", "/cache/marker"]);
+    lab.tried("a volume around it that is read-only", changed("other/marker"));
+
+    fs::write(share.join("app/hidden"), "").unwrap();
+    fs::remove_file(share.join("app/cache")).unwrap();
+    symlink(".", share.join("app/cache")).unwrap();
+    let file = format!(
+        "services:\n  w: {{image: '{}', command: [sh, -c, 'echo changed >/cache/hidden'], \
+         volumes: ['{app}', '{cache}'], \
+         configs: [{{source: c, target: /app/hidden}}], deploy: {{mode: replicated-job, restart_policy: {{condition: none}}}}}}\n\
+         configs: {{c: {{content: cover}}}}",
+        lab.plain()
+    );
+    lab.ctl(&[
+        "stack",
+        "deploy",
+        "-f",
+        &lab.agent.file("app.yml", &file),
+        "app",
+        "--timeout",
+        "20s",
+    ]);
+    let hidden = fs::read_to_string(share.join("app/hidden")).unwrap();
+    lab.tried("a file that a config hides", Some(hidden).filter(|text| !text.is_empty()));
+    lab.judge();
+}
+
 /// Another replica lets a device that it may have and a link to one of the host's change places.
 #[test]
 fn a_device_is_the_one_that_was_looked_at() {

@@ -164,7 +164,11 @@ impl Script {
     ///
     /// Whoever builds may name a file elsewhere. A link of the folder's own does not lead there: the folder may be
     /// somebody else's, and messages show lines of the file.
-    pub(in crate::command) fn of(folder: &Path, file: Option<&Path>) -> anyhow::Result<Self> {
+    pub(in crate::command) fn of(
+        folder: &Path,
+        file: Option<&Path>,
+        foreign: &Foreign,
+    ) -> anyhow::Result<Self> {
         let file = match file {
             Some(file) => file,
             None => {
@@ -176,7 +180,7 @@ impl Script {
         };
         let path = folder.join(file);
         let name = path.strip_prefix(folder).unwrap_or(&path).display().to_string();
-        Self::named(folder, &path, name)
+        Self::named(folder, &path, name, foreign)
     }
 
     /// The same of a path from here, which messages call by the name. It may lead into the folder.
@@ -184,8 +188,9 @@ impl Script {
         folder: &Path,
         path: &Path,
         name: String,
+        foreign: &Foreign,
     ) -> anyhow::Result<Self> {
-        let context = Shared::of(&[folder]);
+        let context = foreign.and(folder).on_the_way(path);
         // Nobody has named what is beside it, wherever that is.
         let beside = Shared::of(&[Path::new(".").join(split(path).0)]);
         Self::open(path, name, |wanted| {
@@ -303,7 +308,9 @@ mod tests {
     #[test]
     fn a_dockerfile_has_one_of_the_usual_names_and_its_own_dockerignore() {
         let folder = tempfile::tempdir().unwrap();
-        let of = |file: Option<&str>| Script::of(folder.path(), file.map(Path::new));
+        let of = |file: Option<&str>| {
+            Script::of(folder.path(), file.map(Path::new), &Foreign::default())
+        };
         let write = |name: &str| fs::write(folder.path().join(name), name).unwrap();
         assert!(of(None).unwrap_err().to_string().contains("there is no Dockerfile in"));
         for name in ["Containerfile", "Dockerfile", "Dockerfile.dockerignore", "other"] {
@@ -329,11 +336,18 @@ mod tests {
         let link = |target: &Path, name: &str| {
             std::os::unix::fs::symlink(target, folder.path().join(name)).unwrap();
         };
-        let of = |file: Option<&str>| Script::of(folder.path(), file.map(Path::new));
+        let of = |file: Option<&str>| {
+            Script::of(folder.path(), file.map(Path::new), &Foreign::default())
+        };
         link(&secret, "Dockerfile");
         let refused = format!("{:#}", of(None).unwrap_err());
         assert!(refused.contains("a link leads out of the context"), "{refused}");
-        let named = Script::named(folder.path(), &folder.path().join("Dockerfile"), String::new());
+        let named = Script::named(
+            folder.path(),
+            &folder.path().join("Dockerfile"),
+            String::new(),
+            &Foreign::default(),
+        );
         assert!(named.is_err(), "nor where it is named from elsewhere");
         // Nor by a folder on the way, nor what is left out.
         link(host.path(), "out");
@@ -346,7 +360,8 @@ mod tests {
         assert_eq!(of(Some("other")).unwrap().text.as_deref(), Some("own"));
         fs::create_dir(folder.path().join("sub")).unwrap();
         for (context, file) in [("sub/..", "other"), ("sub", "../other")] {
-            Script::of(&folder.path().join(context), Some(Path::new(file))).unwrap();
+            Script::of(&folder.path().join(context), Some(Path::new(file)), &Foreign::default())
+                .unwrap();
         }
         assert_eq!(of(secret.to_str()).unwrap().text.as_deref(), Some("secret"));
     }

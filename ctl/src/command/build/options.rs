@@ -274,9 +274,9 @@ impl Options {
                     Some("-") => typed()?,
                     // From here, as Docker has it, or from the folder, as podman has it too.
                     Some(file) if Path::new(file).exists() => {
-                        Script::named(folder, Path::new(file), file.to_owned())?
+                        Script::named(folder, Path::new(file), file.to_owned(), foreign)?
                     }
-                    file => Script::of(folder, file.map(Path::new))?,
+                    file => Script::of(folder, file.map(Path::new), foreign)?,
                 };
                 let source = held.source(&script);
                 Ok((script, main(source)))

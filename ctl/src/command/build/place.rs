@@ -8,9 +8,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use rustix::fs::{OFlags, ResolveFlags};
 use shoal_files::Folder;
-use shoal_files::shared::{Shared, is_hosts_own, leads_out};
+use shoal_files::shared::{Shared, is_hosts_own, leads_out, volume_on_the_way};
 
 /// Those folders; some may be yet to be made.
 #[derive(Debug, Default)]
@@ -34,7 +33,7 @@ impl Foreign {
 
     /// A file to read.
     pub(in crate::command) fn file(&self, path: &str) -> io::Result<File> {
-        Shared::of(&self.0).open(Path::new(path)).map_err(in_words)
+        self.on_the_way(Path::new(path)).open(Path::new(path)).map_err(in_words)
     }
 
     pub(super) fn folder(&self, path: &Path) -> io::Result<Folder> {
@@ -44,10 +43,27 @@ impl Foreign {
         }
     }
 
+    /// The same path without any link, as of one moment.
+    pub(super) fn real(&self, path: &Path) -> io::Result<PathBuf> {
+        match self.find(path).map_err(in_words)? {
+            Some(found) => std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd())),
+            None => path.canonicalize(),
+        }
+    }
+
+    /// With one more, whatever that is.
+    pub(super) fn and(&self, folder: &Path) -> Self {
+        Self(self.0.iter().cloned().chain([folder.to_owned()]).collect())
+    }
+
     /// None where it lies in none of them.
     fn find(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
-        let within = Shared::of(&self.0).entrance(path)?;
-        within.map(|within| within.open(OFlags::PATH, ResolveFlags::empty())).transpose()
+        self.on_the_way(path).find(path)
+    }
+
+    /// With the volume that the path is in.
+    pub(super) fn on_the_way(&self, path: &Path) -> Shared {
+        Shared::of(&self.0.iter().cloned().chain(volume_on_the_way(path)).collect::<Vec<_>>())
     }
 }
 

@@ -1,7 +1,6 @@
 //! Secrets and ssh agents that commands of a build may have: `--secret` and `--ssh`.
 
 use std::env;
-use std::ffi::OsStr;
 use std::fs;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
@@ -110,7 +109,8 @@ pub(in crate::command) fn ssh(
             "ssh {id}: {socket} is no socket; give a key to an agent with \"ssh-add {socket}\", and name none"
         );
     }
-    let path = fs::canonicalize(Path::new(OsStr::new(&socket)))?;
+    // The agent follows no link on the way: one that is put there meanwhile would lead to any socket.
+    let path = foreign.real(Path::new(&socket)).with_context(|| format!("ssh {id}"))?;
     Ok(BuildSsh { id: id.to_owned(), socket: path.display().to_string() })
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_proto::v1::{
     GetInfoRequest, ListNodesRequest, ListStacksRequest, ListVolumesRequest, NodeState, StackSpec,
-    VolumeRequest,
+    Volume, VolumeRequest,
 };
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
@@ -19,9 +19,16 @@ use crate::resume::RETRY;
 /// For the node to hear that the stack's tasks are gone.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Their names; where those of tasks have a placeholder, a pattern for all of them.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Volumes(Vec<String>);
+/// What the managers put on all that a stack makes.
+const STACK: &str = "com.docker.stack.namespace";
+
+/// Those of one stack.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Volumes {
+    stack: String,
+    /// Where those of tasks have a placeholder, a pattern for all of them.
+    names: Vec<String>,
+}
 
 impl Volumes {
     /// Those of a stack that is still there.
@@ -29,29 +36,40 @@ impl Volumes {
         let stacks = client.control.list_stacks(ListStacksRequest {}).await?.into_inner().stacks;
         let stacks = stacks.into_iter().filter_map(|summary| summary.stack);
         let found = stacks.filter_map(|one| one.spec).find(|spec| spec.name == stack);
-        Ok(found.map_or(Self(Vec::new()), |spec| Self::made_by(&spec)))
+        Ok(found.as_ref().map(Self::made_by).unwrap_or_default())
     }
 
     /// Not those that were there before.
     fn made_by(spec: &StackSpec) -> Self {
         let own = spec.volumes.iter().filter(|volume| !volume.external);
-        Self(own.map(|volume| pattern(&volume.name)).collect())
+        Self { stack: spec.name.clone(), names: own.map(|volume| pattern(&volume.name)).collect() }
     }
 
-    fn have(&self, name: &str) -> bool {
-        self.0.iter().any(|pattern| wildcard(pattern, name))
+    fn may_have(&self, name: &str) -> bool {
+        self.names.iter().any(|pattern| wildcard(pattern, name))
+    }
+
+    /// A pattern fits anybody's: there the label says whose it is.
+    fn have(&self, volume: &Volume) -> bool {
+        let is_labelled = volume.labels.get(STACK) == Some(&self.stack);
+        self.names.contains(&volume.name) || is_labelled && self.may_have(&volume.name)
+    }
+
+    /// The names of those on one node.
+    async fn at(&self, client: &mut Client) -> Result<Vec<String>, Status> {
+        let all = client.volumes.list_volumes(ListVolumesRequest { sizes: false }).await?;
+        let own = all.into_inner().volumes.into_iter().filter(|volume| self.have(volume));
+        Ok(own.map(|volume| volume.name).collect())
     }
 
     /// Removes them from all nodes, once nothing uses them any more. Those of a node that is out of reach stay, which is
     /// told, and a failure.
     pub(super) async fn remove(&self, client: &mut Client) -> anyhow::Result<ExitCode> {
-        if self.0.is_empty() {
+        if self.names.is_empty() {
             return Ok(ExitCode::SUCCESS);
         }
         let mut outcome = Outcome::new();
-        let here = client.volumes.list_volumes(ListVolumesRequest { sizes: false }).await?;
-        let here = here.into_inner().volumes.into_iter().map(|volume| volume.name);
-        for name in here.filter(|name| self.have(name)) {
+        for name in self.at(client).await? {
             let removed = remove(client, &name).await;
             outcome.add(removed, |()| format!("Removing volume {name}"))?;
         }
@@ -60,13 +78,16 @@ impl Volumes {
             client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
         for node in nodes.into_iter().filter(|node| node.id != own) {
             let mut names = node.description.unwrap_or_default().volumes;
-            names.retain(|name| self.have(name));
+            names.retain(|name| self.may_have(name));
             let at = node.spec.unwrap_or_default().name;
             if names.is_empty() {
                 continue;
             }
             if node.status.is_none_or(|status| status.state() != NodeState::Ready) {
-                let names = names.join(" ");
+                let names = match names.iter().all(|name| self.names.contains(name)) {
+                    true => names.join(" "),
+                    false => format!("$(ctl volume ls -q -f label={STACK}={})", self.stack),
+                };
                 output::note(format!(
                     "error: still on {at}, which is out of reach; there, later: ctl volume rm {names}"
                 ));
@@ -74,7 +95,7 @@ impl Volumes {
                 continue;
             }
             let mut there = client.at(&node.id).await?;
-            for name in names {
+            for name in self.at(&mut there).await? {
                 let removed = remove(&mut there, &name).await;
                 let removed = removed.map_err(|status| {
                     Status::new(status.code(), format!("node {at}: {}", status.message()))
@@ -126,11 +147,23 @@ mod tests {
             volume("shop_{{.Task.Slot}}-data", false),
             volume("media", true),
         ];
-        let volumes = Volumes::made_by(&StackSpec { volumes, ..StackSpec::default() });
-        for (name, goes) in
-            [("shop_db", true), ("shop_db2", false), ("shop_7-data", true), ("media", false)]
-        {
-            assert_eq!(volumes.have(name), goes, "{name}");
+        let volumes = Volumes::made_by(&StackSpec {
+            name: "shop".to_owned(),
+            volumes,
+            ..StackSpec::default()
+        });
+        for (name, stack, goes) in [
+            ("shop_db", None, true),
+            ("shop_db2", Some("shop"), false),
+            ("shop_7-data", Some("shop"), true),
+            ("shop_old-data", None, false),
+            ("shop_2_pg-data", Some("shop_2"), false),
+            ("media", None, false),
+        ] {
+            let labels =
+                stack.iter().map(|stack| (STACK.to_owned(), (*stack).to_owned())).collect();
+            let volume = Volume { name: name.to_owned(), labels, ..Volume::default() };
+            assert_eq!(volumes.have(&volume), goes, "{name}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use shoal_compose::Stack;
-use shoal_files::shared::{Shared, is_hosts_own, is_within, leads_out, passed};
+use shoal_files::shared::{Shared, is_hosts_own, is_within, leads_out, volume_on_the_way};
 
 use crate::command::build::place::Foreign;
 
@@ -44,7 +44,7 @@ impl Written {
 
     /// Those that a path may pass through: a volume's folder is one, whoever mounts it.
     fn on_the_way(&self, path: &Path) -> Shared {
-        let volume = passed(path, is_volume).map(|folder| folder.display().to_string());
+        let volume = volume_on_the_way(path).map(|folder| folder.display().to_string());
         Shared::of(&self.watched_with(volume))
     }
 
@@ -85,12 +85,6 @@ impl Written {
     }
 }
 
-/// Whether it has a volume's files, of an agent's or of Docker's.
-fn is_volume(folder: &Path) -> bool {
-    folder.ends_with("_data")
-        && folder.ancestors().nth(2).is_some_and(|all| all.ends_with("volumes"))
-}
-
 /// The path, and all that are there which its placeholders may stand for.
 fn meant_by(path: &str) -> Vec<String> {
     let mut all = vec![path.to_owned()];
@@ -102,9 +96,12 @@ fn meant_by(path: &str) -> Vec<String> {
         after = inner.split_once("}}").map_or("", |(_, after)| after);
     }
     let (end, below) = after.split_at(after.find('/').unwrap_or(after.len()));
+    let is_slot = rest[..rest.len() - after.len()].trim_end_matches('}').trim() == ".Task.Slot";
     let names = std::fs::read_dir(format!("{parent}/")).into_iter().flatten().flatten();
     for name in names.filter_map(|entry| entry.file_name().into_string().ok()) {
-        if name.starts_with(start) && name.ends_with(end) && !name.contains("{{") {
+        let filled = name.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
+        let fits = |filled: &str| !is_slot || filled.parse::<u64>().is_ok();
+        if filled.is_some_and(fits) && !name.contains("{{") {
             all.extend(meant_by(&format!("{parent}/{name}{below}")));
         }
     }

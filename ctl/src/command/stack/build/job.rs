@@ -131,7 +131,7 @@ fn open(build: &ServiceBuild, foreign: &Foreign) -> anyhow::Result<(Script, Sour
     let script = match inline {
         Some(script) => script,
         None => {
-            let script = Script::of(folder, file.map(Path::new))?;
+            let script = Script::of(folder, file.map(Path::new), foreign)?;
             Script { name: from_here(&folder.join(&script.name)), ..script }
         }
     };
