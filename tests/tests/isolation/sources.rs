@@ -5,6 +5,7 @@ use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use shoal_tests::until;
 
 use crate::lab::Lab;
 
@@ -86,22 +87,15 @@ fn a_link_leads_no_mount_to_what_is_kept_from_the_container() {
     fs::write(share.join("app/hidden"), "").unwrap();
     fs::remove_file(share.join("app/cache")).unwrap();
     symlink(".", share.join("app/cache")).unwrap();
-    let file = format!(
-        "services:\n  w: {{image: '{}', command: [sh, -c, 'echo changed >/cache/hidden'], \
-         volumes: ['{app}', '{cache}'], \
-         configs: [{{source: c, target: /app/hidden}}], deploy: {{mode: replicated-job, restart_policy: {{condition: none}}}}}}\n\
-         configs: {{c: {{content: cover}}}}",
-        lab.plain()
-    );
-    lab.ctl(&[
-        "stack",
-        "deploy",
-        "-f",
-        &lab.agent.file("app.yml", &file),
-        "app",
-        "--timeout",
-        "20s",
-    ]);
+    lab.agent.must(&["config", "create", "cover", &lab.agent.file("cover", "harmless")]);
+    let bind = |from: &str, to: &str| format!("--mount=type=bind,src={text}/{from},dst={to}");
+    let create = ["service", "create", "-d", "--name", "w", "--restart-condition", "none"];
+    let cover = "--config=source=cover,target=/app/hidden";
+    let given = [&bind("app", "/app")[..], &bind("app/cache", "/cache"), cover, &lab.plain()];
+    lab.agent.must(&[&create[..], &given, &["sh", "-c", "echo changed >/cache/hidden"]].concat());
+    let is_over =
+        |ps: &String| ["Complete", "Rejected", "Failed"].iter().any(|end| ps.contains(end));
+    until("it has ended", || lab.agent.must(&["service", "ps", "w"]), is_over);
     let hidden = fs::read_to_string(share.join("app/hidden")).unwrap();
     lab.tried("a file that a config hides", Some(hidden).filter(|text| !text.is_empty()));
     lab.judge();
