@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use shoal_proto::v1::Hook;
-use shoal_runtime::ExecRequest;
+use shoal_runtime::{ExecRequest, ExecResult};
 
 use super::health::failure;
 use super::start::blocking;
@@ -12,6 +12,8 @@ use crate::node::Node;
 
 /// Of what a hook writes.
 const MAX_OUTPUT: usize = 4096;
+/// For the word that its time is up.
+const ANSWER: Duration = Duration::from_secs(1);
 
 /// Runs them one after the other. Each has so much time; none: as much as it takes.
 ///
@@ -37,12 +39,14 @@ pub(crate) async fn run(
             ..ExecRequest::default()
         };
         let (runtime, id) = (node.runtime.clone(), id.to_owned());
-        let result = blocking(move || runtime.exec(&id, &request)).await;
-        let words = match result {
-            Ok(result) if result.timed_out => "it took too long".to_owned(),
-            Ok(result) if result.exit_code == 0 => continue,
-            Ok(result) => failure(result.exit_code, &String::from_utf8_lossy(&result.output)),
-            Err(error) => error.to_string(),
+        let result = blocking(move || runtime.exec(&id, &request));
+        // The container can make who keeps the time there hang.
+        let patience = limit.map_or(Duration::MAX, |limit| limit.saturating_add(ANSWER));
+        let words = match tokio::time::timeout(patience, result).await {
+            Err(_) | Ok(Ok(ExecResult { timed_out: true, .. })) => "it took too long".to_owned(),
+            Ok(Ok(result)) if result.exit_code == 0 => continue,
+            Ok(Ok(result)) => failure(result.exit_code, &String::from_utf8_lossy(&result.output)),
+            Ok(Err(error)) => error.to_string(),
         };
         return Err(format!("{kind} hook {:?}: {words}", hook.command.join(" ")));
     }

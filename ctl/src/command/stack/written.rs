@@ -50,11 +50,12 @@ impl Written {
 
     /// Without those that have the compose file: who can write that asks for what he likes.
     fn watched_with(&self, more: impl IntoIterator<Item = String>) -> Vec<String> {
-        let has_file = |path: &String| {
-            self.compose_file.as_ref().is_some_and(|file| is_within(file, Path::new(path)))
-        };
         let paths = self.folders.iter().map(|(path, _)| path.clone()).chain(more);
-        paths.filter(|path| !has_file(path)).collect()
+        paths.filter(|path| !self.has_file(Path::new(path))).collect()
+    }
+
+    fn has_file(&self, folder: &Path) -> bool {
+        self.compose_file.as_ref().is_some_and(|file| is_within(file, folder))
     }
 
     /// A service that writes to what is at the path, to a folder around it or to one in it.
@@ -64,7 +65,8 @@ impl Written {
             |inner: &Path, outer: &Path| inner.starts_with(outer) || is_within(inner, outer);
         let mut folders = self.folders.iter().map(|(folder, service)| (Path::new(folder), service));
         let found = folders.find(|(folder, _)| is_in(path, folder) || is_in(folder, path));
-        found.map(|(_, service)| service.as_str())
+        let volume = volume_on_the_way(path).filter(|folder| !self.has_file(folder));
+        found.map(|(_, service)| service.as_str()).or(volume.map(|_| "whoever mounts its volume"))
     }
 
     /// Whether a link on its way may be a container's.
