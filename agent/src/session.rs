@@ -272,8 +272,8 @@ async fn hold(
             Ok(()) = hosts.changed() => orders.repeat(),
             _ = renewed.changed() => return Ok(End::Renewed),
         }
-        // Until then a task that waits for a lease may be one that runs elsewhere by now.
-        if let Some(number) = answered.take_if(|_| is_in_step) {
+        // Once the lease has run out, a task that waits for one may run elsewhere by now.
+        if let Some(number) = answered.take_if(|_| is_in_step || !node.lease.has_run_out()) {
             node.lease.heard(number);
         }
     }

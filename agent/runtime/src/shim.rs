@@ -116,6 +116,8 @@ struct Shim<'a> {
     waiting: Vec<UnixStream>,
     /// Of its lease, once it has one.
     keeper: Option<Keeper>,
+    /// See [`Settings::open_kill`].
+    kill: Option<fs::File>,
     /// For exports, which find it at [`BARE_ROOT`].
     bare_root: Option<OwnedFd>,
     /// Nobody else mounts what the container writes to.
@@ -188,6 +190,7 @@ impl<'a> Shim<'a> {
             asking: Vec::new(),
             waiting: Vec::new(),
             keeper: None,
+            kill: settings.open_kill(),
             bare_root: None,
             _layer: layer,
         };

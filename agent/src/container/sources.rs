@@ -107,8 +107,10 @@ impl<'a> Sources<'a> {
         let is_same = |one: &&Mount| (one.r#type, &one.source) == (mount.r#type, &mount.source);
         let mut same = self.all.iter().filter(is_same);
         let is_on_the_way = |path: &Path| {
-            let mut written = self.written.iter().map(|one| &self.paths[*one]);
-            written.any(|(one, folder)| one.target != mount.target && is_within(path, folder))
+            let written = self.written.iter().map(|one| &self.paths[*one]);
+            let others = written.filter(|(one, _)| one.target != mount.target);
+            let others: Vec<&PathBuf> = others.map(|(_, folder)| folder).collect();
+            Shared::of(&others).entrances(path).next().is_some()
         };
         let of_host = self.paths.iter().find(|(one, _)| one.target == mount.target);
         !mount.subpath.is_empty()

@@ -65,7 +65,11 @@ impl Lease {
         *self.until.borrow()
     }
 
-    /// The same, and each time that it changes.
+    pub(crate) fn has_run_out(&self) -> bool {
+        self.until().is_none_or(|until| until <= shoal_runtime::uptime())
+    }
+
+    /// When it does, and each time that it changes.
     pub(crate) fn watch(&self) -> watch::Receiver<Option<Duration>> {
         self.until.subscribe()
     }

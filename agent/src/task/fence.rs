@@ -34,11 +34,6 @@ pub(super) async fn follow(node: &Node, id: &str) -> Infallible {
     }
 }
 
-/// Whether a container that was killed ended because no manager was reached.
-pub(super) fn has_run_out(node: &Node) -> bool {
-    node.lease.until().is_none_or(|until| until <= uptime())
-}
-
 async fn set(node: &Node, id: &str, until: Duration) -> Result<(), RuntimeError> {
     let (runtime, id) = (node.runtime.clone(), id.to_owned());
     blocking(move || runtime.set_lease(&id, until)).await

@@ -347,7 +347,7 @@ impl Worker {
 
     fn is_fenced_off(&self, exit: ExitStatus) -> bool {
         let killed = exit.signal == Some(Signal::SIGKILL as i32) && !exit.oom_killed;
-        self.is_fenced() && killed && fence::has_run_out(&self.node)
+        self.is_fenced() && killed && self.node.lease.has_run_out()
     }
 
     /// Takes apart what the container had, then reports the end: its address is free from then on. It

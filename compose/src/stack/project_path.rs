@@ -41,9 +41,8 @@ pub(crate) fn written(project: &Project) -> Vec<(String, String)> {
         let options = project.root.get("volumes")?.get(source)?.get("driver_opts")?;
         let mut flags = options.text_of("o").unwrap_or_default().split(',');
         let upper = flags.find_map(|flag| flag.trim().strip_prefix("upperdir="));
-        // However it says that it is bound: a device that is none is no folder.
-        let is_local = |device: &&str| !device.contains(':') && !device.starts_with("//");
-        upper.or(options.text_of("device").filter(is_local)).map(str::to_owned)
+        // However it says that it is bound: a device that is not is no folder.
+        upper.or(options.text_of("device")).map(str::to_owned)
     };
     let is_written = |mount: &&Node| {
         let below = mount.get("bind").and_then(|bind| bind.text_of("recursive"));

@@ -4,7 +4,6 @@
 //! It kills the whole group, since the first process can make itself deaf in the same way: when the lease has run out, and
 //! when the shim is gone.
 
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::os::fd::AsFd;
@@ -35,12 +34,10 @@ impl Keeper {
                 // Whatever goes wrong ends the container: nobody would keep its time.
                 let _ = nix::unistd::setsid();
                 let closed = sys::close_others(&[other.as_fd(), timer.as_fd()]);
-                let v2 = Some(&*settings.cgroup).filter(|path| *path != Path::new(""));
-                // Now: on Linux 6.1 the container can keep its group's folder locked.
-                let open = |path: &Path| File::options().write(true).open(path.join("cgroup.kill"));
-                let switch = v2.and_then(|path| open(path).ok());
+                let kill = settings.open_kill();
                 let _ = closed.and_then(|()| wait(&other, &timer));
-                let _ = switch.map(|mut switch| switch.write_all(b"1"));
+                let _ = kill.map(|mut kill| kill.write_all(b"1"));
+                let v2 = Some(&*settings.cgroup).filter(|path| *path != Path::new(""));
                 let v1 = settings.tasks.iter().filter_map(|file| file.parent());
                 let killed = cgroup::kill(&v2.into_iter().chain(v1).collect::<Vec<_>>());
                 sys::exit_now(killed.is_err().into())

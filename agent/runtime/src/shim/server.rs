@@ -146,6 +146,10 @@ impl Shim<'_> {
 
     fn signal(&self, payload: &[u8]) -> Result<String, (u8, String)> {
         let number = payload.first().copied().unwrap_or(0);
+        if let Some(mut kill) = self.kill.as_ref().filter(|_| i32::from(number) == libc::SIGKILL) {
+            // Init can keep its own end, and with it that of the others, waiting for one of them.
+            let _ = kill.write_all(b"1");
+        }
         // Real-time signals too, which have no names.
         self.init
             .signal(number.into())

@@ -66,6 +66,13 @@ impl Settings {
         opened.map(Some).map_err(|error| format!("open cgroup {}: {error}", self.cgroup.display()))
     }
 
+    /// What kills all in the container's v2 group, if there is one. To be opened before it is needed: on Linux 6.1 the
+    /// container can keep that group's folder locked.
+    pub(super) fn open_kill(&self) -> Option<fs::File> {
+        let group = Some(&*self.cgroup).filter(|path| *path != Path::new(""))?;
+        fs::File::options().write(true).open(group.join("cgroup.kill")).ok()
+    }
+
     /// The v2 group that a container's first process is in now, open. One that has made groups of its
     /// own in the container's has left that: with controllers enabled for others, a group takes no
     /// processes itself (cgroups(7), "no internal processes" rule).

@@ -28,6 +28,8 @@ pub(super) struct Volumes {
     stack: String,
     /// Where those of tasks have a placeholder, a pattern for all of them.
     names: Vec<String>,
+    /// Those that it has from elsewhere, though it may have made them once.
+    external: Vec<String>,
 }
 
 impl Volumes {
@@ -41,18 +43,21 @@ impl Volumes {
 
     /// Not those that were there before.
     fn made_by(spec: &StackSpec) -> Self {
-        let own = spec.volumes.iter().filter(|volume| !volume.external);
-        Self { stack: spec.name.clone(), names: own.map(|volume| pattern(&volume.name)).collect() }
+        let names = |external: bool| {
+            let those = spec.volumes.iter().filter(|volume| volume.external == external);
+            those.map(|volume| pattern(&volume.name)).collect()
+        };
+        Self { stack: spec.name.clone(), names: names(false), external: names(true) }
     }
 
     fn may_have(&self, name: &str) -> bool {
-        self.names.iter().any(|pattern| wildcard(pattern, name))
+        let fits = |pattern: &String| wildcard(pattern, name);
+        self.names.iter().any(fits) && !self.external.iter().any(fits)
     }
 
-    /// A pattern fits anybody's: there the label says whose it is.
+    /// A name may be anybody's: the label says whose it is.
     fn have(&self, volume: &Volume) -> bool {
-        let is_labelled = volume.labels.get(STACK) == Some(&self.stack);
-        self.names.contains(&volume.name) || is_labelled && self.may_have(&volume.name)
+        self.may_have(&volume.name) && volume.labels.get(STACK) == Some(&self.stack)
     }
 
     /// The names of those on one node.
@@ -94,12 +99,14 @@ impl Volumes {
                 outcome.code = ExitCode::FAILURE;
                 continue;
             }
+            let of_node = |status: Status| {
+                Status::new(status.code(), format!("node {at}: {}", status.message()))
+            };
             let mut there = client.at(&node.id).await?;
-            for name in self.at(&mut there).await? {
-                let removed = remove(&mut there, &name).await;
-                let removed = removed.map_err(|status| {
-                    Status::new(status.code(), format!("node {at}: {}", status.message()))
-                });
+            for name in
+                outcome.value(self.at(&mut there).await.map_err(of_node)).unwrap_or_default()
+            {
+                let removed = remove(&mut there, &name).await.map_err(of_node);
                 outcome.add(removed, |()| format!("Removing volume {name} from {at}"))?;
             }
         }
@@ -146,6 +153,7 @@ mod tests {
             volume("shop_db", false),
             volume("shop_{{.Task.Slot}}-data", false),
             volume("media", true),
+            volume("shop_kept-data", true),
         ];
         let volumes = Volumes::made_by(&StackSpec {
             name: "shop".to_owned(),
@@ -153,7 +161,9 @@ mod tests {
             ..StackSpec::default()
         });
         for (name, stack, goes) in [
-            ("shop_db", None, true),
+            ("shop_db", Some("shop"), true),
+            ("shop_db", Some("other"), false),
+            ("shop_kept-data", Some("shop"), false),
             ("shop_db2", Some("shop"), false),
             ("shop_7-data", Some("shop"), true),
             ("shop_old-data", None, false),
