@@ -579,6 +579,7 @@ fn a_shim_sleeps_and_holds_only_its_own(fixture: &Fixture) {
                 "/dev/null",
                 "log",
                 "/upper",
+                "/quiet/cgroup.kill",
             ];
             // That is the container's root, for exports.
             let is_root = target == "/" && !entry.path().join("proc/self").exists();
