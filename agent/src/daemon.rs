@@ -29,7 +29,7 @@ use crate::managers::Managers;
 use crate::membership::{self, Found, Keeper, Membership, NodeFolder};
 use crate::node::{
     Checks, Fabric, Hosts, Lease, Node, Payloads, Ports, Records, Reports, Shared, StatusStore,
-    Volumes, disk,
+    Volumes, WrittenFolders, disk,
 };
 use crate::registry::{self, Port, Registry};
 use crate::role::{OwnRole, Setup};
@@ -350,6 +350,11 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     let fabric = Fabric::open(network.clone(), &subnet).await?;
     images.set_apart(fabric.apart());
     let hosts = Hosts::open(config.data_dir.join("agent/hosts"));
+    let written = WrittenFolders::open(
+        config.data_dir.join("agent/written.list"),
+        config.run_dir.join(shoal_files::written::FILE),
+        serve::socket_group(config.group.as_deref())?,
+    );
     Ok(Node::new(Shared {
         id: identity.node,
         name: config.name.clone().unwrap_or_else(host::name),
@@ -367,6 +372,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
             .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,
         ports: Ports::open(&statuses),
         volumes: Volumes::open(config.data_dir.join("volumes"))?,
+        written: written.context("can't use the list of the folders that containers write to")?,
         payloads: open_payloads(config)?,
         reports: Reports::default(),
         checks: Checks::default(),

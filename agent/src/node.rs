@@ -13,6 +13,7 @@ mod reports;
 mod status;
 mod uplink;
 mod volume;
+mod written;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -41,6 +42,7 @@ pub(crate) use reports::{Reports, shorten};
 pub(crate) use status::StatusStore;
 pub(crate) use uplink::Uplink;
 pub(crate) use volume::{Volume, VolumeError, Volumes};
+pub(crate) use written::WrittenFolders;
 
 /// A handle; clones share it.
 #[derive(Clone)]
@@ -62,6 +64,7 @@ pub(crate) struct Shared {
     pub(crate) fabric: Fabric,
     pub(crate) ports: Ports,
     pub(crate) volumes: Volumes,
+    pub(crate) written: WrittenFolders,
     pub(crate) payloads: Payloads,
     /// As declared.
     pub(crate) generic_resources: Vec<GenericResource>,

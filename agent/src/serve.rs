@@ -85,17 +85,19 @@ pub(crate) fn bind_socket(path: &Path, group: Option<&str>) -> anyhow::Result<Un
     }
     let listener = UnixListener::bind(path)
         .with_context(|| format!("can't make the socket {}", path.display()))?;
-    let gid = match group {
-        Some(name) => match group_id(name) {
-            Some(gid) => gid,
-            None => bail!("there is no group {name:?}; make it with groupadd, or name another"),
-        },
-        None => group_id(DEFAULT_GROUP).unwrap_or(0),
-    };
-    chown(path, Some(0), Some(gid))
+    chown(path, Some(0), Some(socket_group(group)?))
         .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o660)))
         .with_context(|| format!("can't set the rights of {}", path.display()))?;
     Ok(listener)
+}
+
+/// The number of the group that may use the socket.
+pub(crate) fn socket_group(name: Option<&str>) -> anyhow::Result<u32> {
+    let Some(name) = name else { return Ok(group_id(DEFAULT_GROUP).unwrap_or(0)) };
+    match group_id(name) {
+        Some(gid) => Ok(gid),
+        None => bail!("there is no group {name:?}; make it with groupadd, or name another"),
+    }
 }
 
 fn group_id(name: &str) -> Option<u32> {

@@ -244,6 +244,7 @@ impl Command {
 }
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+    crate::foreign::ask(&cli.host);
     // These need no agent.
     match &cli.command {
         Command::Version(args) => return info::version(&cli.host, args).await,

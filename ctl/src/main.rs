@@ -5,6 +5,7 @@ mod client;
 mod command;
 mod docker;
 mod follow;
+mod foreign;
 mod login;
 mod output;
 mod pin;

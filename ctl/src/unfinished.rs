@@ -2,22 +2,20 @@
 //! of the new one goes again when the rest does not come, or when somebody ends this process.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, Metadata, OpenOptions, Permissions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
-use rustix::fs::OFlags;
-use rustix::io::Errno;
+use rustix::fs::FileType;
+use shoal_files::kind;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 
-/// Links that lead to a file at the most, as the kernel has it (path_resolution(7)).
-const LINKS: usize = 40;
+use crate::foreign::{Foreign, Found, How, planted};
 
 /// All that there are now, for the end that comes from outside.
 static PARTS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
@@ -89,7 +87,7 @@ pub(crate) struct Unfinished {
     /// As it was given.
     path: PathBuf,
     /// With the place that it gets; none where there is nothing to wait for.
-    part: Option<(Part, PathBuf)>,
+    part: Option<(Part, Found)>,
 }
 
 impl Unfinished {
@@ -97,35 +95,44 @@ impl Unfinished {
     ///
     /// # Errors
     /// There can't be such a file.
-    pub(crate) fn new(path: &Path) -> anyhow::Result<Self> {
-        Self::begin(path, 0o666, true).with_context(|| format!("can't make {}", path.display()))
+    pub(crate) fn new(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
+        Self::begin(path, foreign, 0o666, true)
+            .with_context(|| format!("can't make {}", path.display()))
     }
 
     /// For its owner alone, whatever it was before.
     ///
     /// # Errors
     /// There can't be such a file.
-    pub(crate) fn private(path: &Path) -> anyhow::Result<Self> {
-        Self::begin(path, 0o600, false).with_context(|| format!("can't make {}", path.display()))
+    pub(crate) fn private(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
+        Self::begin(path, foreign, 0o600, false)
+            .with_context(|| format!("can't make {}", path.display()))
     }
 
     /// For its owner alone, unless it takes the place of one of his.
     ///
     /// # Errors
     /// There can't be such a file.
-    pub(crate) fn discreet(path: &Path) -> anyhow::Result<Self> {
-        Self::begin(path, 0o600, true).with_context(|| format!("can't make {}", path.display()))
+    pub(crate) fn discreet(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
+        Self::begin(path, foreign, 0o600, true)
+            .with_context(|| format!("can't make {}", path.display()))
     }
 
     /// `mode`: its rights, where it `inherits` none.
-    fn begin(path: &Path, mode: u32, inherits: bool) -> io::Result<Self> {
-        let Place::File { path: place, found } = place(path)? else {
-            return Ok(Self { file: File::create(path)?, path: path.to_owned(), part: None });
-        };
-        if place.is_dir() {
+    fn begin(path: &Path, foreign: &Foreign, mode: u32, inherits: bool) -> io::Result<Self> {
+        let place = foreign.find(path, How::Follow)?;
+        if is_special(&place)? {
+            return Ok(Self {
+                file: File::create(place.itself()?)?,
+                path: path.to_owned(),
+                part: None,
+            });
+        }
+        if place.stat().is_some_and(|found| kind(found) == FileType::Directory) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
-        let part = Part::beside(&place);
+        let found = place.stat().filter(|_| !place.is_planted);
+        let part = Part::beside(&place.place());
         // Its owner's alone until it has the rights that it is to have.
         let first = if found.is_some() { 0o600 } else { mode };
         let mut options = OpenOptions::new();
@@ -133,8 +140,8 @@ impl Unfinished {
         let file = options.open(part.path())?;
         if let Some(found) = found.filter(|_| inherits) {
             // Only root gives files away.
-            let _ = fchown(&file, Some(found.uid()), Some(found.gid()));
-            file.set_permissions(Permissions::from_mode(found.mode() & 0o777))?;
+            let _ = fchown(&file, Some(found.st_uid), Some(found.st_gid));
+            file.set_permissions(Permissions::from_mode(found.st_mode & 0o777))?;
         }
         Ok(Self { file, path: path.to_owned(), part: Some((part, place)) })
     }
@@ -153,76 +160,25 @@ impl Unfinished {
         let Self { file, path, part } = self;
         let Some((part, place)) = part else { return Ok(()) };
         // A power cut must not leave the name without the data (rename(2) says nothing about them).
-        let finished = file.sync_all().and_then(|()| part.finish(&place));
+        let finished = file.sync_all().and_then(|()| part.finish(&place.place()));
         finished.with_context(|| format!("can't write {}", path.display()))
     }
 }
 
-/// What a path leads to that is to be written.
-#[derive(Debug)]
-pub(crate) enum Place {
-    /// Where a file is or will be, behind all links; and the one that is there, unless that is a stranger's.
-    File { path: PathBuf, found: Option<Metadata> },
-    /// It stays what it is: a pipe, a device, or what is open in a process, as /dev/stdout is (proc_pid_fd(5)).
-    Special,
-}
-
-/// Each name is looked at once: a stranger may be swapping it.
+/// Whether what is to be written stays what it is: a pipe, a device, or what is open in a process, as /dev/stdout is.
 ///
 /// # Errors
-/// A stranger has put a link or a pipe on the way.
-pub(crate) fn place(path: &Path) -> io::Result<Place> {
-    let mut path = path.to_owned();
-    for _ in 0..LINKS {
-        let folder = match path.parent() {
-            Some(folder) if folder.as_os_str().is_empty() => Path::new("."),
-            Some(folder) => folder,
-            None => return Ok(Place::Special),
-        };
-        // Without it there is no file, as whoever tries to make one is told.
-        let (Ok(folder), Some(name)) = (resolve(folder), path.file_name()) else {
-            return Ok(Place::File { path, found: None });
-        };
-        if folder.starts_with("/proc") {
-            return Ok(Place::Special);
+/// A stranger has put it there, or it is a device that may be a container's, and the host's disk.
+pub(crate) fn is_special(place: &Found) -> io::Result<bool> {
+    match place.stat().map(kind) {
+        _ if place.is_descriptor => Ok(true),
+        None | Some(FileType::RegularFile | FileType::Directory) => Ok(false),
+        Some(_) if place.is_planted => Err(planted(&place.real)),
+        Some(FileType::BlockDevice | FileType::CharacterDevice) if place.is_foreign => {
+            Err(io::Error::other("it is a device in a folder that a container or a build has had"))
         }
-        path = folder.join(name);
-        let Ok(found) = fs::symlink_metadata(&path) else {
-            return Ok(Place::File { path, found: None });
-        };
-        let is_own = !is_planted(&found, &fs::metadata(&folder)?);
-        if found.is_file() {
-            return Ok(Place::File { path, found: is_own.then_some(found) });
-        }
-        if found.is_dir() {
-            // No file is made in its place, whatever it is by then.
-            return Ok(Place::File { path, found: None });
-        }
-        if !is_own {
-            let why =
-                format!("{} is another user's, in a folder that all can write to", path.display());
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
-        }
-        if !found.is_symlink() {
-            return Ok(Place::Special);
-        }
-        path = folder.join(fs::read_link(&path)?);
+        Some(_) => Ok(true),
     }
-    Err(Errno::LOOP.into())
-}
-
-/// A folder's path without links. The kernel follows them, which has rules for those of strangers that realpath(3) lacks.
-fn resolve(folder: &Path) -> io::Result<PathBuf> {
-    let opened =
-        File::options().read(true).custom_flags(OFlags::PATH.bits().cast_signed()).open(folder)?;
-    fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))
-}
-
-/// Whether it is a stranger's in a folder such as /tmp, by the rule of `protected_symlinks` (proc_sys_fs(5)).
-fn is_planted(found: &Metadata, folder: &Metadata) -> bool {
-    const FOR_ALL: u32 = 0o1002;
-    let trusted = [folder.uid(), rustix::process::geteuid().as_raw()];
-    folder.mode() & FOR_ALL == FOR_ALL && !trusted.contains(&found.uid())
 }
 
 /// Writes an archive that comes in pieces to a file, or to standard output. The first one is there before a file is made:
@@ -245,7 +201,7 @@ pub(crate) async fn write_archive<T>(
     };
     mind_signals()?;
     // As in Docker: it has what only root may read in the image or the container.
-    let mut file = Unfinished::discreet(path)?;
+    let mut file = Unfinished::discreet(path, &Foreign::default())?;
     while let Some(piece) = next {
         file.write(data(&piece))?;
         next = pieces.message().await?;
@@ -255,7 +211,8 @@ pub(crate) async fn write_archive<T>(
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
+    use std::os::fd::AsRawFd;
+    use std::os::unix::fs::{MetadataExt, symlink};
 
     use super::*;
 
@@ -275,7 +232,7 @@ mod tests {
         fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
         symlink("a", &link).unwrap();
 
-        let mut broken = Unfinished::new(&path).unwrap();
+        let mut broken = Unfinished::new(&path, &Foreign::default()).unwrap();
         broken.write(b"half").unwrap();
         assert_eq!(names(folder.path()).len(), 3);
         drop(broken);
@@ -284,7 +241,7 @@ mod tests {
             ("old".into(), 2)
         );
 
-        let mut whole = Unfinished::new(&link).unwrap();
+        let mut whole = Unfinished::new(&link, &Foreign::default()).unwrap();
         whole.write(b"new").unwrap();
         whole.finish().unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "new");
@@ -292,7 +249,7 @@ mod tests {
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         assert_eq!(names(folder.path()), ["a", "link"]);
 
-        let mut private = Unfinished::private(&path).unwrap();
+        let mut private = Unfinished::private(&path, &Foreign::default()).unwrap();
         private.write(b"key").unwrap();
         private.finish().unwrap();
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
@@ -311,8 +268,8 @@ mod tests {
         {
             return;
         }
-        assert!(Unfinished::new(&link).is_err() && !victim.exists());
-        Unfinished::discreet(&his).unwrap().finish().unwrap();
+        assert!(Unfinished::new(&link, &Foreign::default()).is_err() && !victim.exists());
+        Unfinished::discreet(&his, &Foreign::default()).unwrap().finish().unwrap();
         let made = fs::metadata(&his).unwrap();
         assert_eq!((made.uid(), made.mode() & 0o777), (0, 0o600));
     }
@@ -333,7 +290,8 @@ mod tests {
                 }
             });
             while !swapping.is_finished() {
-                assert!(matches!(place(&name), Ok(Place::File { found: None, .. })));
+                let place = Foreign::default().find(&name, How::Follow).unwrap();
+                assert!(place.stat().is_none() || place.is_planted);
             }
         });
     }
@@ -346,12 +304,14 @@ mod tests {
         // As /dev/stdout has it.
         let link = folder.path().join("stdout");
         symlink(format!("/proc/self/fd/{number}"), &link).unwrap();
-        let mut file = Unfinished::new(&link).unwrap();
+        let mut file = Unfinished::new(&link, &Foreign::default()).unwrap();
         file.write(b"x").unwrap();
         file.finish().unwrap();
         assert_eq!(fs::read_to_string(folder.path().join("open")).unwrap(), "x");
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
-        assert!(Unfinished::new(Path::new("/dev/null")).unwrap().part.is_none());
-        assert!(Unfinished::new(&folder.path().join("none/a")).is_err());
+        assert!(
+            Unfinished::new(Path::new("/dev/null"), &Foreign::default()).unwrap().part.is_none()
+        );
+        assert!(Unfinished::new(&folder.path().join("none/a"), &Foreign::default()).is_err());
     }
 }

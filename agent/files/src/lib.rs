@@ -15,6 +15,7 @@ mod pack;
 pub mod room;
 pub mod shared;
 mod walk;
+pub mod written;
 
 pub use attributes::{Attributes, is_portable};
 pub use beneath::{Folder, kind, mode, regular, regular_at, split, times};

@@ -1,14 +1,14 @@
-//! Paths of the host's that lead into a folder which somebody else can write to: a container that mounts it, the owner of
-//! a build's context. Links on the way there are the host's, and are followed. From there on they may be his, so the rest
+//! Paths of the host's that lead into a folder which somebody else can write to: a container that mounts it.
+//! Links on the way there are the host's, and are followed. From there on they may be his, so the rest
 //! is opened beneath the folder (CVE-2017-1002101). A folder is known by what it is, however a path spells it.
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, ResolveFlags, fstat, mkdirat};
+use rustix::fs::{Mode, OFlags, ResolveFlags, mkdirat};
 use rustix::io::Errno;
 
 use crate::{Folder, split};
@@ -58,62 +58,13 @@ impl Shared {
         if first == enter(path, &self.outermost) { Ok(first) } else { Err(Errno::XDEV.into()) }
     }
 
-    /// Opens a file to read. Within one of them it is a regular one: to open another kind may do something.
-    ///
-    /// # Errors
-    /// EXDEV: a link leads out of one.
-    pub fn open(&self, path: &Path) -> io::Result<fs::File> {
-        self.within_each(path, |entrance| entrance.regular(path))?
-            .map_or_else(|| fs::File::open(path), Ok)
-    }
-
-    /// Holds what a path means without opening it (`O_PATH`); none where it passes through none of them.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub fn find(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
-        self.within_each(path, |entrance| entrance.open(OFlags::PATH, ResolveFlags::empty()))
-    }
-
     /// Where the path comes into each of them that it passes through.
     pub fn entrances(&self, path: &Path) -> impl Iterator<Item = Entrance> {
         self.all.iter().filter_map(|folder| enter(path, &[*folder]))
     }
-
-    /// What `open` finds beneath all of those alike: who writes to an inner one need not be who has the one around it.
-    fn within_each<T: AsFd>(
-        &self,
-        path: &Path,
-        open: impl Fn(&Entrance) -> io::Result<T>,
-    ) -> io::Result<Option<T>> {
-        let Some(outermost) = self.entrance(path)? else { return Ok(None) };
-        let identity = |opened: &T| fstat(opened).map(|found| (found.st_dev, found.st_ino));
-        let found = open(&outermost);
-        for inner in self.entrances(path).filter(|inner| *inner != outermost) {
-            match (open(&inner), &found) {
-                (Ok(own), Ok(found)) if identity(&own)? == identity(found)? => {}
-                (Err(error), Err(_)) if !leads_out(&error) => {}
-                _ => return Err(Errno::XDEV.into()),
-            }
-        }
-        found.map(Some)
-    }
 }
 
 impl Entrance {
-    /// Opens the regular file that `path`, which comes in here, means.
-    fn regular(&self, path: &Path) -> io::Result<fs::File> {
-        let top = Folder::at(&self.folder)?;
-        let open = |rest: &Path| top.regular_of_host(rest, beneath(ResolveFlags::empty()));
-        let opened = open(&self.rest).or_else(|error| {
-            // An absolute link counts as one that does, wherever it leads.
-            let real = path.canonicalize().ok().filter(|_| leads_out(&error));
-            let rest = real.as_ref().and_then(|real| real.strip_prefix(&self.folder).ok());
-            rest.map_or(Err(error), open)
-        });
-        opened?.ok_or_else(|| io::Error::other("it is no regular file"))
-    }
-
     /// Opens what the path means, by no link that leads out of the folder (EXDEV) or that `refused` names (ELOOP).
     pub fn open(&self, flags: OFlags, refused: ResolveFlags) -> io::Result<OwnedFd> {
         Folder::at(&self.folder)?.resolve(&self.rest, flags, beneath(refused))
@@ -168,26 +119,12 @@ fn identity(path: &Path) -> Option<Identity> {
     Some((found.dev(), found.ino()))
 }
 
-/// The folder with a volume's files, an agent's or Docker's, that a path passes through: some container writes to that.
-#[must_use]
-pub fn volume_on_the_way(path: &Path) -> Option<PathBuf> {
-    let is_volume = |folder: &Path| {
-        let all = folder.ancestors().nth(2);
-        Some(folder.ends_with("_data") && all.is_some_and(|all| all.ends_with("volumes")))
-    };
-    enter_where(path, is_volume).map(|entrance| entrance.folder)
-}
-
+/// Walks as the kernel does, until a name is to be looked up in one of the folders; and on through real folders for as long
+/// as a `..` is to come, by which the path may leave it again.
 fn enter(path: &Path, folders: &[Identity]) -> Option<Entrance> {
     if folders.is_empty() {
         return None;
     }
-    enter_where(path, |folder| Some(folders.contains(&identity(folder)?)))
-}
-
-/// Walks as the kernel does, until a name is to be looked up in one of the folders; and on through real folders for as long
-/// as a `..` is to come, by which the path may leave it again.
-fn enter_where(path: &Path, is_one: impl Fn(&Path) -> Option<bool>) -> Option<Entrance> {
     let (mut here, mut rest) = (PathBuf::from("/"), std::path::absolute(path).ok()?);
     let mut entered: Option<Entrance> = None;
     let mut links = 0;
@@ -205,7 +142,7 @@ fn enter_where(path: &Path, is_one: impl Fn(&Path) -> Option<bool>) -> Option<En
             // Its links do not say where they lead.
             Component::Normal(_) if here == Path::new("/proc") => return entered,
             Component::Normal(name) => {
-                if entered.is_none() && is_one(&here)? {
+                if entered.is_none() && folders.contains(&identity(&here)?) {
                     entered = Some(Entrance { folder: here.clone(), rest: rest.clone() });
                 }
                 let may_leave = parts.any(|part| part == Component::ParentDir);
@@ -283,42 +220,6 @@ mod tests {
                 |found: Option<Entrance>| found.unwrap().open(OFlags::PATH, ResolveFlags::empty());
             assert!(leads_out(&shared.entrance(&link).and_then(open).unwrap_err()), "{target}");
             fs::remove_file(&link).unwrap();
-        }
-    }
-
-    #[test]
-    fn files_are_opened_by_links_that_stay_inside() {
-        let (_dir, top) = host();
-        for (file, link) in [("app/data/own", "app/in"), ("other/secret", "app/out")] {
-            fs::write(top.join(file), "").unwrap();
-            symlink(top.join(file), top.join(link)).unwrap();
-        }
-        symlink("../other", top.join("app/away")).unwrap();
-        let shared = Shared::of(&[top.join("app/data/..")]);
-        for path in ["app/in", "app/data/../in", "app/data/../../other/secret"] {
-            shared.open(&top.join(path)).unwrap();
-        }
-        for path in ["app/out", "app/away/../other/secret"] {
-            assert!(leads_out(&shared.open(&top.join(path)).unwrap_err()), "{path}");
-        }
-    }
-
-    #[test]
-    fn no_link_leads_from_one_to_another_or_to_the_one_around_it() {
-        let (_dir, top) = host();
-        for (file, link) in [("other/secret", "app/env"), ("app/secret", "app/data/env")] {
-            fs::write(top.join(file), "").unwrap();
-            symlink(top.join(file), top.join(link)).unwrap();
-        }
-        // By this one `app` seems to be within another.
-        symlink("..", top.join("app/logs")).unwrap();
-        for (folders, link) in [
-            (["app", "app/logs", "other"], "app/env"),
-            (["app", "app/data", "other"], "app/data/env"),
-        ] {
-            let shared = Shared::of(&folders.map(|folder| top.join(folder)));
-            assert!(leads_out(&shared.open(&top.join(link)).unwrap_err()), "{link}");
-            assert!(leads_out(&shared.find(&top.join(link)).unwrap_err()), "{link}");
         }
     }
 

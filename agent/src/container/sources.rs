@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{OFlags, ResolveFlags};
 use shoal_files::shared::{Entrance, Shared, is_hosts_own, is_within, leads_out};
+use shoal_files::written::Written;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::spec;
 
@@ -50,12 +51,11 @@ impl<'a> Sources<'a> {
         let paths: Vec<_> = all.iter().filter_map(|one| Some((one, plain(path(one)?)))).collect();
         let is_written = |number: &usize| {
             let (one, path) = &paths[*number];
-            (!one.read_only || one.recursive == "writable") && !is_hosts_own(path)
+            is_writable(one) && !is_hosts_own(path)
         };
         let written: Vec<usize> = (0..paths.len()).filter(is_written).collect();
         let writable = Shared::of(&written.iter().map(|one| &paths[*one].1).collect::<Vec<_>>());
-        let given = spec.payloads.iter().filter(|used| used.env.is_empty()).map(payloads::target);
-        let files = given.chain(OWN_FILES.map(PathBuf::from)).collect();
+        let files = payloads::targets(spec).chain(OWN_FILES.map(PathBuf::from)).collect();
         Self { all, paths, writable, written, files, has_own_users: has_own_users(node, spec) }
     }
 
@@ -91,7 +91,7 @@ impl<'a> Sources<'a> {
         {
             return Err(refuse(&entrance.folder.to_string_lossy()));
         }
-        // The outer one of two may be less open to the container than its mount says.
+        // The outer one of two may be less open to the container than its mount says, and with users of its own any is.
         let is_nested = self.writable.entrances(path).nth(1).is_some();
         let refused =
             match is_nested || self.has_own_users || self.has_guarded_part(&entrance.folder) {
@@ -118,20 +118,62 @@ impl<'a> Sources<'a> {
                 || of_host.is_some_and(|(_, path)| is_on_the_way(&path.join(&mount.subpath))))
     }
 
-    /// Whether the container is kept from a part of a folder that it can write to: by what is mounted over that part, or
-    /// left out. A link that stays within the folder could lead a further mount there. One with users of its own is kept
-    /// from all that its root may not read.
+    /// Whether the container is kept from a part of a folder that it can write to. A link that stays within the folder could lead
+    /// a further mount there.
     fn has_guarded_part(&self, folder: &Path) -> bool {
-        self.paths.iter().filter(|(_, path)| is_within(path, folder)).any(|(outer, _)| {
-            let is_below = |one: &Mount| {
-                one.target != outer.target && Path::new(&one.target).starts_with(&outer.target)
-            };
-            !outer.recursive.is_empty()
-                || !outer.subpath.is_empty()
-                || self.all.iter().any(is_below)
-                || self.files.iter().any(|file| file.starts_with(&outer.target))
-        })
+        let mut within = self.paths.iter().filter(|(_, path)| is_within(path, folder));
+        within.any(|(outer, _)| !self.guarded_parts(outer).is_empty())
     }
+
+    /// What it is kept from of a mount's source, as paths from that: by what is mounted over them. An empty one stands for parts that
+    /// can't be named.
+    fn guarded_parts(&self, outer: &Mount) -> Vec<PathBuf> {
+        if !outer.recursive.is_empty() || !outer.subpath.is_empty() {
+            return vec![PathBuf::new()];
+        }
+        let others = self.all.iter().filter(|one| one.target != outer.target);
+        let places =
+            others.map(|one| Path::new(&one.target)).chain(self.files.iter().map(PathBuf::as_path));
+        places
+            .filter_map(|place| Some(place.strip_prefix(&outer.target).ok()?.to_owned()))
+            .collect()
+    }
+
+    /// The folders in which it can leave links for others to meet. Its sources are there.
+    pub(super) fn written(&self, node: &Node, container: &str) -> Written {
+        let mut written = Written::default();
+        for mount in self.all.iter().filter(|one| is_writable(one)) {
+            let of_host = self.find(mount).ok().flatten();
+            let mut parts = self.guarded_parts(mount);
+            // It is kept from all that its root may not read.
+            parts.extend((self.has_own_users && of_host.is_some()).then(PathBuf::new));
+            let folders = match (of_host, volume(&node.volumes, container, mount)) {
+                (Some(Source::Apart(path)), _) => vec![path],
+                // All that a link there can lead to is in the one around it.
+                (Some(Source::Within(Entrance { folder, rest }, _)), _) => {
+                    parts
+                        .iter_mut()
+                        .for_each(|part| *part = clean(&folder.join(&rest).join(&part)));
+                    vec![folder]
+                }
+                // No file names the folder of an anonymous one.
+                (None, Some(name)) if !mount.source.is_empty() => node.volumes.folders_of(&name),
+                (None, _) => Vec::new(),
+            };
+            let real = folders.iter().filter_map(|folder| folder.canonicalize().ok());
+            for folder in real.filter(|folder| folder.is_dir() && !is_hosts_own(folder)) {
+                // A mount lands where a link leads.
+                let paths = parts.iter().map(|part| clean(&folder.join(part)));
+                written.guarded.extend(paths.map(|path| path.canonicalize().unwrap_or(path)));
+                written.folders.insert(folder);
+            }
+        }
+        written
+    }
+}
+
+fn is_writable(mount: &Mount) -> bool {
+    !mount.read_only || mount.recursive == "writable"
 }
 
 impl Source {

@@ -141,6 +141,11 @@ fn owner(
     }
 }
 
+/// Those of all that are files.
+pub(crate) fn targets(container: &ContainerSpec) -> impl Iterator<Item = PathBuf> {
+    container.payloads.iter().filter(|used| used.env.is_empty()).map(target)
+}
+
 /// Where the file is in the container.
 pub(crate) fn target(used: &PayloadReference) -> PathBuf {
     place(used.kind(), if used.target.is_empty() { &used.name } else { &used.target })

@@ -10,7 +10,6 @@ mod list;
 mod moot;
 pub(super) mod options;
 mod pack;
-pub(super) mod place;
 pub(super) mod progress;
 pub(super) mod run;
 pub(super) mod secret;

@@ -42,6 +42,13 @@ impl Volumes {
         }
     }
 
+    /// Where the host sees the files of one that is not [bound](Self::bound): in its own folder, and in an overlay's upper one.
+    pub(crate) fn folders_of(&self, name: &str) -> Vec<PathBuf> {
+        let options = self.source(name).map(|source| source.options).unwrap_or_default();
+        let upper = options.iter().filter_map(|option| option.strip_prefix("upperdir="));
+        upper.map(PathBuf::from).chain([self.path(name)]).collect()
+    }
+
     /// Whether it is made of a folder of the host's, or will be when it is provided for the mount.
     pub(crate) fn is_to_be_bound(&self, name: &str, mount: &Mount) -> bool {
         let recorded = self.recorded(name).unwrap_or_default();

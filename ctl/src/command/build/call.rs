@@ -33,7 +33,7 @@ pub(super) async fn call(
     job: Job,
     news: mpsc::Sender<News>,
 ) -> anyhow::Result<BuildDone> {
-    let mut sink = Sink::open(&job.export.target)?;
+    let mut sink = Sink::open(&job.export.target, &job.foreign)?;
     let mut spec = job.spec;
     spec.output = Some(BuildOutput { kind: job.export.kind.into() });
     // What can't be sent twice is sent at once, and then all of it.

@@ -10,12 +10,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, anyhow, bail};
 use rustix::fs::ResolveFlags;
-use shoal_files::shared::{Shared, leads_out};
 use shoal_files::{Folder, split};
 use shoal_proto::v1::build_context::Source as Wire;
 use shoal_proto::v1::{BuildContext, HeldFile};
 
-use super::place::Foreign;
+use crate::foreign::{Foreign, leads_out};
 
 /// Names of a Dockerfile that nobody has named, the first one that is there.
 const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
@@ -190,12 +189,11 @@ impl Script {
         name: String,
         foreign: &Foreign,
     ) -> anyhow::Result<Self> {
-        let context = foreign.and(folder).on_the_way(path);
+        let context = foreign.and([folder]);
         // Nobody has named what is beside it, wherever that is.
-        let beside = Shared::of(&[Path::new(".").join(split(path).0)]);
+        let beside = context.and([Path::new(".").join(split(path).0)]);
         Self::open(path, name, |wanted| {
-            let is_beside = wanted != path && matches!(context.entrance(wanted), Ok(None));
-            let opened = if is_beside { beside.open(wanted) } else { context.open(wanted) };
+            let opened = if wanted == path { context.file(wanted) } else { beside.file(wanted) };
             opened.map_err(|error| match leads_out(&error) {
                 true => io::Error::other("a link leads out of the context; name the file itself"),
                 false => error,
@@ -325,7 +323,7 @@ mod tests {
         assert!(format!("{:#}", of(Some("none")).unwrap_err()).contains("/none: "));
         fs::create_dir(folder.path().join("folder")).unwrap();
         let refused = format!("{:#}", of(Some("folder")).unwrap_err());
-        assert!(refused.ends_with("it is no regular file"), "{refused}");
+        assert!(refused.ends_with("is a directory"), "{refused}");
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! Where what is built goes: `-o`, `--load` and `--push`.
 
-use std::fs;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -12,6 +11,7 @@ use tokio::task::JoinHandle;
 use crate::command::container::copy::Chunks;
 use crate::command::container::copy::unpack::Unpack;
 use crate::command::container::mount::fields;
+use crate::foreign::{Foreign, How};
 use crate::unfinished::Unfinished;
 
 /// Messages under way to the disk.
@@ -106,17 +106,22 @@ impl Export {
     }
 }
 
+/// With the folder of a file that a build writes: an earlier one may have been unpacked there.
+pub(super) fn around_result(file: &Path, foreign: &Foreign) -> Foreign {
+    foreign.and([Path::new(".").join(shoal_files::split(file).0)])
+}
+
 /// Takes an archive in, piece by piece.
 pub(super) enum Sink {
     Nowhere,
     Stdout,
-    File(Unfinished),
+    File(Box<Unfinished>),
     Folder { pieces: SyncSender<Vec<u8>>, unpacking: JoinHandle<anyhow::Result<()>> },
 }
 
 impl Sink {
     /// Makes sure that there is a place for it, before much work is done.
-    pub(super) fn open(target: &Target) -> anyhow::Result<Self> {
+    pub(super) fn open(target: &Target, foreign: &Foreign) -> anyhow::Result<Self> {
         Ok(match target {
             Target::Nowhere => Self::Nowhere,
             Target::Stdout if io::stdout().is_terminal() => {
@@ -125,14 +130,18 @@ impl Sink {
                 )
             }
             Target::Stdout => Self::Stdout,
-            Target::File(path) => Self::File(Unfinished::discreet(path)?),
-            Target::Folder(folder) => Self::folder(folder)?,
+            Target::File(path) => {
+                Self::File(Unfinished::discreet(path, &around_result(path, foreign))?.into())
+            }
+            Target::Folder(folder) => Self::folder(folder, foreign)?,
         })
     }
 
-    fn folder(folder: &Path) -> anyhow::Result<Self> {
-        fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
-        let unpack = Unpack::new("/.", folder, true, false)?;
+    fn folder(folder: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
+        foreign
+            .find(folder, How::MakeFolders)
+            .with_context(|| format!("can't make {}", folder.display()))?;
+        let unpack = Unpack::new("/.", folder, true, false, foreign)?;
         let (pieces, received) = sync_channel(BACKLOG);
         // One that is interrupted takes away what is not whole before this process ends.
         let unpack = move || unpack.run(Chunks::new(received), "");

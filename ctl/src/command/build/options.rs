@@ -15,9 +15,8 @@ use shoal_proto::v1::{BuildDone, BuildSpec, Platform, Ulimit};
 use shoal_proto::{ByteSize, image_name};
 
 use super::context::{Archive, Contexts, Held, Piped, Script, Source, is_address, limited, piped};
-use super::export::{Export, Target};
+use super::export::{Export, Target, around_result};
 use super::moot::Moot;
-use super::place::Foreign;
 use super::progress::Style;
 use super::run::{Job, Outcome, build};
 use super::secret::{self, Named};
@@ -25,6 +24,7 @@ use crate::client::Client;
 use crate::command::container::options::{self, build_args, pairs, ulimit};
 use crate::command::image::push::push;
 use crate::command::platform::platform;
+use crate::foreign::Foreign;
 use crate::output;
 use crate::unfinished::Unfinished;
 
@@ -129,6 +129,8 @@ impl Options {
         let exports = self.exports();
         let foreign = &self.foreign(context);
         let mut job = self.job(context, foreign)?;
+        job.foreign = foreign.clone();
+        self.check_results(foreign)?;
         let style = if self.quiet { Style::Quiet } else { self.progress };
         let mut made = BuildDone::default();
         for (number, export) in exports.iter().enumerate() {
@@ -137,7 +139,6 @@ impl Options {
             job.spec.pull &= number == 0;
             job.spec.tags.extend(export.names.iter().map(|name| image_name::tagged(name)));
             job.export = export.clone();
-            self.check_results(foreign)?;
             match build(client, vec![job.clone()], style, NonZeroUsize::MIN).await? {
                 Outcome::Done(mut all) => made = all.pop().unwrap_or_default(),
                 Outcome::Ended(code) => return Ok(code),
@@ -152,8 +153,7 @@ impl Options {
             }
         }
         if !job.spec.check {
-            self.check_results(foreign)?;
-            self.tell(&made, &job.spec.tags)?;
+            self.tell(&made, &job.spec.tags, foreign)?;
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -177,17 +177,17 @@ impl Options {
             Target::Folder(path) => Some(path.as_path()),
             Target::File(_) | Target::Nowhere | Target::Stdout => None,
         });
-        Foreign::of(named.chain([context]).map(Path::new).chain(outputs))
+        Foreign::default().and(named.chain([context]).map(Path::new).chain(outputs))
     }
 
-    /// Before each result is written: the one before may have brought links.
+    /// Before much work is done.
     fn check_results(&self, foreign: &Foreign) -> anyhow::Result<()> {
         let outputs = self.output.iter().filter_map(|export| match &export.target {
             Target::File(path) | Target::Folder(path) => Some(path),
             Target::Nowhere | Target::Stdout => None,
         });
         let mut results = outputs.chain(&self.iidfile).chain(&self.metadata_file);
-        results.try_for_each(|path| foreign.check(path))
+        results.try_for_each(|path| foreign.check(path).with_context(|| path.display().to_string()))
     }
 
     fn job(&self, context: &str, foreign: &Foreign) -> anyhow::Result<Job> {
@@ -285,12 +285,12 @@ impl Options {
     }
 
     /// Says what was made, and leaves it in the files that were asked for.
-    fn tell(&self, made: &BuildDone, tags: &[String]) -> anyhow::Result<()> {
+    fn tell(&self, made: &BuildDone, tags: &[String], foreign: &Foreign) -> anyhow::Result<()> {
         if self.quiet && !made.id.is_empty() {
             output::line(&made.id)?;
         }
         if let Some(path) = &self.iidfile {
-            write(path, &made.id)?;
+            write(path, &made.id, foreign)?;
         }
         if let Some(path) = &self.metadata_file {
             let metadata = json!({
@@ -298,14 +298,14 @@ impl Options {
                 "containerimage.digest": made.digest,
                 "image.name": tags.join(","),
             });
-            write(path, &format!("{metadata:#}\n"))?;
+            write(path, &format!("{metadata:#}\n"), foreign)?;
         }
         Ok(())
     }
 }
 
-fn write(path: &Path, text: &str) -> anyhow::Result<()> {
-    let mut file = Unfinished::new(path)?;
+fn write(path: &Path, text: &str, foreign: &Foreign) -> anyhow::Result<()> {
+    let mut file = Unfinished::new(path, &around_result(path, foreign))?;
     file.write(text.as_bytes())?;
     file.finish()
 }

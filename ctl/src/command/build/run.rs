@@ -19,6 +19,7 @@ use super::excerpt;
 use super::export::Export;
 use super::progress::{Display, Style};
 use crate::client::Client;
+use crate::foreign::Foreign;
 use crate::{login, output};
 
 /// News that nobody has shown yet.
@@ -39,12 +40,21 @@ pub(in crate::command) struct Job {
     /// Contexts that are images which other jobs make: by name, the number of the job.
     pub(in crate::command) needs: BTreeMap<String, usize>,
     pub(super) export: Export,
+    /// On the way to where that goes.
+    pub(super) foreign: Foreign,
 }
 
 impl Job {
     /// One whose image is the node's.
     pub(in crate::command) fn new(name: String, spec: BuildSpec, contexts: Contexts) -> Self {
-        Self { name, spec, contexts, needs: BTreeMap::new(), export: Export::image() }
+        Self {
+            name,
+            spec,
+            contexts,
+            needs: BTreeMap::new(),
+            export: Export::image(),
+            foreign: Foreign::default(),
+        }
     }
 
     /// The user's logins at the registries that it names, and his proxies.

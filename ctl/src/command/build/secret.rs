@@ -4,14 +4,15 @@ use std::env;
 use std::fs;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail};
+use rustix::fs::FileType;
+use shoal_files::kind;
 use shoal_proto::v1::{BuildSecret, BuildSsh};
 
-use super::place::Foreign;
 use crate::command::container::mount::fields;
+use crate::foreign::{Foreign, How};
 
 /// Bytes of the largest, as Docker has it.
 const MOST: usize = 500 << 10;
@@ -102,16 +103,15 @@ pub(in crate::command) fn ssh(
         })?,
         socket => socket.to_owned(),
     };
-    foreign.check(Path::new(&socket)).with_context(|| format!("ssh {id}"))?;
-    let found = fs::metadata(&socket).with_context(|| format!("ssh {id}: can't find {socket}"))?;
-    if !found.file_type().is_socket() {
+    let missing = || format!("ssh {id}: can't find {socket}");
+    let found = foreign.find(Path::new(&socket), How::Follow).with_context(missing)?;
+    if kind(found.stat().with_context(missing)?) != FileType::Socket {
         bail!(
             "ssh {id}: {socket} is no socket; give a key to an agent with \"ssh-add {socket}\", and name none"
         );
     }
     // The agent follows no link on the way: one that is put there meanwhile would lead to any socket.
-    let path = foreign.real(Path::new(&socket)).with_context(|| format!("ssh {id}"))?;
-    Ok(BuildSsh { id: id.to_owned(), socket: path.display().to_string() })
+    Ok(BuildSsh { id: id.to_owned(), socket: found.real.display().to_string() })
 }
 
 #[cfg(test)]

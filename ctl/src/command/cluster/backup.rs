@@ -6,6 +6,7 @@ use clap::Args;
 use shoal_proto::v1::BackupRequest;
 
 use crate::client::Client;
+use crate::foreign::Foreign;
 use crate::output;
 use crate::unfinished::{Unfinished, mind_signals};
 
@@ -20,7 +21,7 @@ pub(super) async fn run(client: &mut Client, command: &Backup) -> anyhow::Result
     let mut parts = client.control.backup(BackupRequest {}).await?.into_inner();
     let path = &command.file;
     mind_signals()?;
-    let mut file = Unfinished::private(path)?;
+    let mut file = Unfinished::private(path, &Foreign::default())?;
     let mut size = 0;
     while let Some(part) = parts.message().await? {
         size += part.data.len();

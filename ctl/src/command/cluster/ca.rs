@@ -1,6 +1,5 @@
 //! `ctl cluster ca`.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use clap::{Args, Subcommand};
 use shoal_proto::v1::{GetClusterRequest, GetClusterResponse, RotateCaRequest};
 
 use crate::client::Client;
+use crate::foreign::Foreign;
 use crate::output;
 use crate::resume::ask_again;
 
@@ -53,7 +53,7 @@ pub(super) async fn run(client: &mut Client, command: Ca) -> anyhow::Result<()> 
     let read = |path: &Option<PathBuf>| match path {
         None => Ok(String::new()),
         Some(path) => {
-            fs::read_to_string(path).with_context(|| format!("can't read {}", path.display()))
+            Foreign::default().text(path).with_context(|| format!("can't read {}", path.display()))
         }
     };
     let request =

@@ -1,14 +1,14 @@
 //! What a container has of its node, and how far it is kept apart from it: devices, rights,
 //! namespaces, its log. The same for a single one and for a service's.
 
-use std::fs;
-
 use anyhow::Context;
 use clap::Args;
 use shoal_proto::v1::{ContainerSpec, Device, LogDriver};
 
 use super::limits::bytes;
 use super::options::pairs;
+
+use crate::foreign::Foreign;
 
 /// Each that is given takes the place of what there was.
 #[derive(Debug, Args)]
@@ -170,7 +170,8 @@ fn security(options: &[String]) -> anyhow::Result<Vec<String>> {
     let read = |option: &String| match option.strip_prefix("seccomp=") {
         None | Some("unconfined") => Ok(option.clone()),
         Some(path) => {
-            let text = fs::read_to_string(path)
+            let text = Foreign::default()
+                .text(path)
                 .with_context(|| format!("can't read the seccomp profile {path}"))?;
             Ok(format!("seccomp={text}"))
         }

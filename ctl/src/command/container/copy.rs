@@ -18,6 +18,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::client::Client;
+use crate::foreign::Foreign;
 use crate::unfinished::mind_signals;
 use pack::pack;
 use unpack::Unpack;
@@ -104,7 +105,13 @@ async fn from(
                 if target != "-"
                     && let Some(receiver) = receiver.take()
                 {
-                    let plan = Unpack::new(path, Path::new(target), info.is_folder, args.archive)?;
+                    let plan = Unpack::new(
+                        path,
+                        Path::new(target),
+                        info.is_folder,
+                        args.archive,
+                        &Foreign::default(),
+                    )?;
                     let chunks = Chunks::new(receiver);
                     unpacking = Some(tokio::task::spawn_blocking(move || {
                         plan.run(chunks, "without --archive: ")

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -12,6 +12,7 @@ use shoal_proto::v1::{ContainerConfig, CreateContainerRequest, CreateContainerRe
 use super::like::Like;
 use super::options::Options;
 use crate::client::Client;
+use crate::foreign::{Foreign, Found, How};
 use crate::{login, output};
 
 /// Make a container without starting it.
@@ -80,16 +81,17 @@ fn add_proxies(env: &mut Vec<String>, proxies: Vec<(String, String)>) {
 /// The file that is to have the container's id. Without a container it goes again, as in Docker: the next one
 /// wants to make it.
 struct IdFile {
-    path: PathBuf,
+    place: Found,
     file: fs::File,
     is_written: bool,
 }
 
 impl IdFile {
     fn new(path: &Path) -> anyhow::Result<Self> {
-        let file = fs::File::create_new(path)
-            .with_context(|| format!("can't make the file {}", path.display()))?;
-        Ok(Self { path: path.to_owned(), file, is_written: false })
+        let failed = || format!("can't make the file {}", path.display());
+        let place = Foreign::default().find(path, How::KeepLink).with_context(failed)?;
+        let file = fs::File::create_new(place.place()).with_context(failed)?;
+        Ok(Self { place, file, is_written: false })
     }
 
     fn finish(mut self, id: &str) -> io::Result<()> {
@@ -103,7 +105,7 @@ impl Drop for IdFile {
     fn drop(&mut self) {
         if !self.is_written {
             // Should it stay, the next call says that it is in the way.
-            let _ = fs::remove_file(&self.path);
+            let _ = fs::remove_file(self.place.place());
         }
     }
 }

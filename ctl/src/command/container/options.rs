@@ -1,6 +1,5 @@
 //! What `run` and `create` are told of the container.
 
-use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -22,6 +21,7 @@ use super::network::{self, Chosen};
 use super::others::Others;
 use super::port::{self, Published};
 use crate::command::platform::platform;
+use crate::foreign::Foreign;
 
 /// The container.
 #[derive(Debug, Args)]
@@ -263,8 +263,9 @@ fn name(entry: &str) -> &str {
 fn lines(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
     let mut entries = Vec::new();
     for file in files {
-        let text =
-            fs::read_to_string(file).with_context(|| format!("can't read {}", file.display()))?;
+        let text = Foreign::default()
+            .text(file)
+            .with_context(|| format!("can't read {}", file.display()))?;
         let text = text.trim_start_matches('\u{feff}');
         let lines = text.lines().map(str::trim_start);
         entries.extend(
@@ -383,6 +384,8 @@ impl Options {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -14,6 +14,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status};
 
+use crate::foreign::Foreign;
+
 /// Bytes in one message.
 const CHUNK: usize = 128 << 10;
 /// Messages under way.
@@ -30,7 +32,7 @@ impl Archive {
     /// That file; none: standard input.
     pub(super) fn open(path: Option<&Path>) -> anyhow::Result<Self> {
         let (opened, name) = match path {
-            Some(path) => (File::open(path), path.display().to_string()),
+            Some(path) => (Foreign::default().file(path), path.display().to_string()),
             None => {
                 (io::stdin().as_fd().try_clone_to_owned().map(File::from), "standard input".into())
             }

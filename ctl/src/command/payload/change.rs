@@ -1,6 +1,5 @@
 //! Making, changing and removing secrets and configs.
 
-use std::fs::File;
 use std::io::{self, Read};
 use std::process::ExitCode;
 
@@ -13,6 +12,7 @@ use shoal_proto::v1::{
 use crate::client::Client;
 use crate::command::container::options::pairs;
 use crate::command::outcome::Outcome;
+use crate::foreign::Foreign;
 use crate::output;
 
 /// A new one.
@@ -127,7 +127,9 @@ fn read(kind: PayloadKind, file: &str) -> anyhow::Result<Vec<u8>> {
     let mut data = Vec::new();
     let read = match file {
         "-" => io::stdin().lock().take(limit + 1).read_to_end(&mut data),
-        path => File::open(path).and_then(|open| open.take(limit + 1).read_to_end(&mut data)),
+        path => Foreign::default()
+            .file(path)
+            .and_then(|open| open.take(limit + 1).read_to_end(&mut data)),
     };
     let shown = if file == "-" { "standard input" } else { file };
     read.with_context(|| format!("can't read the {kind} in {shown}"))?;

@@ -22,6 +22,7 @@ use shoal_proto::v1::{
 
 use super::written::Written;
 use crate::client::Client;
+use crate::foreign::{How, is_in_volume};
 use crate::output;
 use tree::Obstacle;
 
@@ -156,7 +157,12 @@ fn packed(
     if let Some(name) = written.by(path) {
         return Err(format!("may be written to by {name}"));
     }
-    let tree = tree::read(path).map_err(|obstacle| match obstacle {
+    let source = written.foreign().find(path, How::Follow);
+    let source = source.map_err(|error| format!("can't be carried: {error}"))?;
+    if is_in_volume(&source.real) {
+        return Err("may be written to by whoever mounts its volume".to_owned());
+    }
+    let tree = tree::read(&source).map_err(|obstacle| match obstacle {
         Obstacle::TooLarge => {
             format!("is too large to be carried: {} KiB are the most", tree::MOST >> 10)
         }

@@ -19,10 +19,10 @@ use super::files::Files;
 use super::push;
 use super::written::Written;
 use crate::client::Client;
-use crate::command::build::place::Foreign;
 use crate::command::build::progress::Style;
 use crate::command::build::run::{self, Job, Outcome};
 use crate::command::container::options::build_args;
+use crate::foreign::Foreign;
 use crate::login;
 
 /// Build the images of services that have build:, as "ctl stack deploy" does before it begins.

@@ -6,7 +6,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use shoal_compose::{Loaded, Project};
 
-use super::files::{self, Files, Opened};
+use super::files::{Files, Opened};
 use crate::output;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -101,7 +101,7 @@ impl Config {
 }
 
 fn variables(opened: &Opened) -> anyhow::Result<()> {
-    let named = match shoal_compose::variables(opened.sources.clone(), &files::text) {
+    let named = match shoal_compose::variables(opened.sources.clone(), &opened.plain_reader()) {
         Ok(named) => named,
         Err(errors) => bail!("the compose file can't be used\n{errors}"),
     };

@@ -169,7 +169,7 @@ fn read_payloads(files: &[PayloadFile], spec: &mut StackSpec, written: &Written)
 /// All of a file, or why it is none that can be used.
 fn content(path: &str, limit: usize, written: &Written) -> Result<Vec<u8>, String> {
     let failed = |error: std::io::Error| format!("can't read {path}: {error}");
-    let file = written.open(path).map_err(failed)?;
+    let file = written.foreign().file(path).map_err(failed)?;
     if file.metadata().map_err(failed)?.is_dir() {
         return Err(format!("{path} is a folder; want a file"));
     }

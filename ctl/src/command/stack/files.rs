@@ -2,7 +2,6 @@
 //! Compose finds them, by the same options and variables.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
@@ -12,7 +11,8 @@ use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
 
 use super::here::Here;
 use super::variables::{self, Variables};
-use super::written::Written;
+use super::written::{Written, project};
+use crate::foreign::Foreign;
 use crate::output;
 
 /// Looked for, in this order, in this folder and those above it (compose specification, "Compose
@@ -85,14 +85,22 @@ impl Opened {
         }
     }
 
+    /// Reads the files that they name, before it is known what their services write to.
+    pub(super) fn plain_reader(&self) -> impl Fn(&str) -> io::Result<String> + use<> {
+        let foreign = project(Path::new(self.sources.first().map_or("-", |file| &file.path)));
+        move |path| text(path, &foreign)
+    }
+
     /// Reads the files that they name, by no link that one of their services may have put there.
     pub(super) fn reader(
         &self,
         options: &LoadOptions<'_>,
     ) -> impl Fn(&str) -> io::Result<String> + use<> {
-        let folders = shoal_compose::written_paths(self.sources.clone(), options, &text);
+        let folders =
+            shoal_compose::written_paths(self.sources.clone(), options, &self.plain_reader());
         let written = Written::among(folders, self.sources.first().map_or("-", |file| &file.path));
-        move |path| text_of(written.open(path)?)
+        let foreign = written.foreign();
+        move |path| text(path, &foreign)
     }
 
     /// Which files they are, whatever they are called here, among those of all hosts, and with which profiles:
@@ -145,18 +153,22 @@ impl Files {
         };
         let asked = self.folder_of(&here, &self.file)?;
         let mut told = Vec::new();
-        let mut environment = variables::below(own, &env_files, &asked, &mut told)?;
+        // Without a named one, the variables may say which compose file it is.
+        let foreign = project(self.file.first().unwrap_or(&asked.join(USUAL[0])));
+        let mut environment = variables::below(own, &env_files, &asked, &foreign, &mut told)?;
         let files = match self.file.as_slice() {
             [] => here.meant(&found(&here.folder, &environment)?),
             files => here.meant(files),
         };
         let folder = self.folder_of(&here, &files)?;
+        let foreign = project(files.first().map_or(Path::new("-"), PathBuf::as_path));
         // The file may be in another folder, whose .env says what is left to say.
         if folder != asked && env_files.is_empty() {
-            environment = variables::below(environment, &[], &folder, &mut told)?;
+            environment = variables::below(environment, &[], &folder, &foreign, &mut told)?;
         }
         told.iter().for_each(warn);
-        let sources = files.iter().map(|path| source(path)).collect::<anyhow::Result<Vec<_>>>()?;
+        let sources =
+            files.iter().map(|path| source(path, &foreign)).collect::<anyhow::Result<Vec<_>>>()?;
         let named = environment.get("COMPOSE_PROFILES").into_iter().flat_map(|it| it.split(','));
         let named = named.map(str::trim).filter(|name| !name.is_empty());
         let profiles = match self.profile.as_slice() {
@@ -216,21 +228,18 @@ fn first(folder: &Path, names: &[&str]) -> Option<PathBuf> {
     Some(first)
 }
 
-fn source(path: &Path) -> anyhow::Result<SourceFile> {
+fn source(path: &Path, foreign: &Foreign) -> anyhow::Result<SourceFile> {
     let text = match path == Path::new("-") {
         true => limited(io::stdin().lock()).context("can't read standard input")?,
-        false => text(&path.to_string_lossy())
+        false => text(&path.to_string_lossy(), foreign)
             .with_context(|| format!("can't read the compose file {}", path.display()))?,
     };
     Ok(SourceFile::new(path.display().to_string(), text))
 }
 
 /// All of a file that is a text.
-pub(super) fn text(path: &str) -> io::Result<String> {
-    text_of(File::open(path)?)
-}
-
-fn text_of(file: File) -> io::Result<String> {
+pub(super) fn text(path: &str, foreign: &Foreign) -> io::Result<String> {
+    let file = foreign.file(path)?;
     if file.metadata()?.is_dir() {
         return Err(ErrorKind::IsADirectory.into());
     }

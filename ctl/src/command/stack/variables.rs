@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use shoal_compose::{Diagnostic, dotenv};
 
 use super::files;
+use crate::foreign::Foreign;
 
 pub(super) type Variables = BTreeMap<String, String>;
 
@@ -38,6 +39,7 @@ pub(super) fn below(
     known: Variables,
     files: &[PathBuf],
     folder: &Path,
+    foreign: &Foreign,
     told: &mut Vec<Diagnostic>,
 ) -> anyhow::Result<Variables> {
     let usual = [folder.join(".env")];
@@ -52,7 +54,7 @@ pub(super) fn below(
         let home = path.strip_prefix("~").ok().zip(known.get("HOME"));
         let path = home.map_or_else(|| path.clone(), |(rest, home)| Path::new(home).join(rest));
         let shown = path.to_string_lossy();
-        let text = match files::text(&shown) {
+        let text = match files::text(&shown, foreign) {
             Ok(text) => text,
             // A folder of that name is none: Python's virtual environments are often called so.
             Err(error)
@@ -88,13 +90,16 @@ mod tests {
     use std::path::PathBuf;
 
     use super::{Variables, below, is_on};
+    use crate::foreign::Foreign;
 
     #[test]
     fn an_env_file_may_be_missing_but_not_unreadable() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join(".env");
         let own = Variables::from([("OWN".to_owned(), "own".to_owned())]);
-        let read = |files: &[PathBuf]| below(own.clone(), files, folder.path(), &mut Vec::new());
+        let read = |files: &[PathBuf]| {
+            below(own.clone(), files, folder.path(), &Foreign::default(), &mut Vec::new())
+        };
         let usual = || read(&[]);
         let named = || read(std::slice::from_ref(&file));
         assert_eq!(usual().unwrap(), own);

@@ -1,21 +1,20 @@
-//! Files that a project names in folders which its services write to. A container may have put a link to anything of this
-//! host's in their place, which the next deploy would hand it.
+//! The folders that a project's services write to, as its files tell. This host's agent knows more of them, but not those that
+//! containers of other nodes have had by a server's file system.
 
-use std::fs::File;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use shoal_compose::Stack;
-use shoal_files::shared::{Shared, is_hosts_own, is_within, leads_out, volume_on_the_way};
+use shoal_files::shared::{is_hosts_own, is_within};
 
-use crate::command::build::place::Foreign;
+use super::here::Here;
+use crate::foreign::{Foreign, How};
 
 /// Those folders.
 #[derive(Debug, Default)]
 pub(super) struct Written {
     /// Each with a service that does.
     folders: Vec<(String, String)>,
-    compose_file: Option<PathBuf>,
+    project: Foreign,
 }
 
 impl Written {
@@ -33,29 +32,12 @@ impl Written {
             let is_file = std::fs::metadata(path).is_ok_and(|found| !found.is_dir());
             !is_file && !is_hosts_own(Path::new(path))
         });
-        let compose_file = Some(compose_file).filter(|file| *file != "-").map(PathBuf::from);
-        Self { folders, compose_file }
+        Self { folders, project: project(Path::new(compose_file)) }
     }
 
-    /// For builds: with their contexts.
-    pub(super) fn with(&self, contexts: impl IntoIterator<Item = String>) -> Foreign {
-        Foreign::of(self.watched_with(contexts))
-    }
-
-    /// Those that a path may pass through: a volume's folder is one, whoever mounts it.
-    fn on_the_way(&self, path: &Path) -> Shared {
-        let volume = volume_on_the_way(path).map(|folder| folder.display().to_string());
-        Shared::of(&self.watched_with(volume))
-    }
-
-    /// Without those that have the compose file: who can write that asks for what he likes.
-    fn watched_with(&self, more: impl IntoIterator<Item = String>) -> Vec<String> {
-        let paths = self.folders.iter().map(|(path, _)| path.clone()).chain(more);
-        paths.filter(|path| !self.has_file(Path::new(path))).collect()
-    }
-
-    fn has_file(&self, folder: &Path) -> bool {
-        self.compose_file.as_ref().is_some_and(|file| is_within(file, folder))
+    /// With all others that are somebody else's.
+    pub(super) fn foreign(&self) -> Foreign {
+        self.project.and(self.folders.iter().map(|(path, _)| path))
     }
 
     /// A service that writes to what is at the path, to a folder around it or to one in it.
@@ -65,26 +47,19 @@ impl Written {
             |inner: &Path, outer: &Path| inner.starts_with(outer) || is_within(inner, outer);
         let mut folders = self.folders.iter().map(|(folder, service)| (Path::new(folder), service));
         let found = folders.find(|(folder, _)| is_in(path, folder) || is_in(folder, path));
-        let volume = volume_on_the_way(path).filter(|folder| !self.has_file(folder));
-        found.map(|(_, service)| service.as_str()).or(volume.map(|_| "whoever mounts its volume"))
+        found.map(|(_, service)| service.as_str())
     }
 
     /// Whether a link on its way may be a container's.
     pub(super) fn has(&self, path: &str) -> bool {
-        let path = Path::new(path);
-        !matches!(self.on_the_way(path).entrance(path), Ok(None))
+        self.foreign().find(Path::new(path), How::Follow).map_or(true, |found| found.is_foreign)
     }
+}
 
-    /// A file to read, by no such link that leads out of its folder.
-    pub(super) fn open(&self, path: &str) -> io::Result<File> {
-        let path = Path::new(path);
-        self.on_the_way(path).open(path).map_err(|error| match leads_out(&error) {
-            true => io::Error::other(
-                "a link leads out of a folder that a service writes to; if it is yours, name what it leads to",
-            ),
-            false => error,
-        })
-    }
+/// For the files beside a compose file, which may be `-`.
+pub(super) fn project(compose_file: &Path) -> Foreign {
+    let here = Here::find().ok().filter(|_| compose_file != Path::new("-"));
+    Foreign::of_project(here.map(|here| here.absolute(compose_file)))
 }
 
 /// The path, and all that are there which its placeholders may stand for.
@@ -129,7 +104,7 @@ mod tests {
             let key = at(&format!("{folder}/key"));
             symlink(at("secret"), &key).unwrap();
             let written = Written::among(vec![(mounted.clone(), "web".to_owned())], "-");
-            assert_eq!(written.open(&key).is_ok(), is_open, "{folder}");
+            assert_eq!(written.foreign().file(&key).is_ok(), is_open, "{folder}");
         }
     }
 

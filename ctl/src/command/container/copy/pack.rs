@@ -1,14 +1,15 @@
 //! Makes an archive of what is here. Others may write to it meanwhile, and who copies may be root: a folder whose place
 //! a link has taken leads nowhere, and what they add to a file must not be taken for further entries.
 
-use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use anyhow::Context;
 use rustix::fs::FileType;
-use shoal_files::{Entry, Folder, Packer, Source, Walk, kind, split};
+use shoal_files::{Entry, Folder, Packer, Source, Walk, kind};
+
+use crate::foreign::{Foreign, How};
 
 pub(super) fn pack(
     source: &Path,
@@ -19,10 +20,10 @@ pub(super) fn pack(
     // With a slash behind it, a link is what it leads to; `..` is a folder with a name of its own.
     let is_folder =
         source.as_os_str().as_encoded_bytes().ends_with(b"/") || source.file_name().is_none();
-    let real = match follow || contents || is_folder {
-        true => fs::canonicalize(source)?,
-        false => source.to_owned(),
-    };
+    let how = if follow || contents || is_folder { How::Follow } else { How::KeepLink };
+    let place = Foreign::default().find(source, how);
+    let place = place.with_context(|| format!("can't read {}", source.display()))?;
+    let real = &place.real;
     // The target takes the first part's place. A link that is followed keeps its name; contents have none, but begin with
     // the folder that they go into, which is made when it is missing.
     let name = match source.file_name().or_else(|| real.file_name()) {
@@ -32,10 +33,9 @@ pub(super) fn pack(
     };
     let about = |path: &Path| format!("can't read {}", real.join(path).display());
     let mut packer = Packer::new(output);
-    let top = match split(&real) {
-        (above, last) if !contents && !last.is_empty() => {
-            let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
-            let folder = Rc::new(Folder::at(above)?);
+    let top = match place.name.as_os_str() {
+        last if !contents && last != "." => {
+            let folder = Rc::new(Folder::at(&place.parent())?);
             let (path, found) = (name.clone(), folder.look(last)?);
             let entry = Entry { folder: Rc::clone(&folder), name: last.to_owned(), path, found };
             packer.add_entry(&name, &entry).with_context(|| about(Path::new("")))?;
@@ -46,7 +46,7 @@ pub(super) fn pack(
             folder.plain(Path::new(last))?
         }
         _ => {
-            let top = Folder::at(&real)?;
+            let top = Folder::at(&place.itself()?)?;
             let own = Source::Folder(top.plain(Path::new(""))?);
             packer.add(&name, &top.stat()?, own)?;
             top
@@ -63,7 +63,7 @@ pub(super) fn pack(
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
+    use std::fs::{self, File};
     use std::io::{self, Read};
 
     use super::*;

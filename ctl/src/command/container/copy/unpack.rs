@@ -8,7 +8,7 @@ use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -20,6 +20,7 @@ use rustix::io::Errno;
 use shoal_files::archive::{Archive, Entry, Kind};
 use shoal_files::{Folder, split};
 
+use crate::foreign::{Foreign, Found, How};
 use crate::output;
 use crate::unfinished::{self, Part};
 
@@ -31,6 +32,8 @@ const PIECE: usize = 256 << 10;
 /// Unpacks an archive of one entry, or of a folder's contents.
 #[derive(Debug)]
 pub(in crate::command) struct Unpack {
+    top: Folder,
+    /// As people know that.
     folder: PathBuf,
     /// It was made for this.
     is_new: bool,
@@ -41,7 +44,7 @@ pub(in crate::command) struct Unpack {
     /// Somebody has typed that name, and the next copy to it would write through a link or to a device there.
     is_named: bool,
     /// A pipe or a device, which takes what is in the one file and stays what it is.
-    special: Option<PathBuf>,
+    special: Option<Found>,
     /// Owners, all of the modes, and devices, as tar(1) has it for root.
     keep_all: bool,
 }
@@ -167,65 +170,53 @@ impl Unpack {
         target: &Path,
         is_folder: bool,
         keep_all: bool,
+        foreign: &Foreign,
     ) -> anyhow::Result<Self> {
         let of_contents = path.ends_with("/.");
         let asked = Path::new(path).file_name().filter(|_| !of_contents).map(OsStr::to_owned);
         let wants_folder = target.as_os_str().to_string_lossy().ends_with('/');
         // Whoever names a link means what it leads to.
-        let place = unfinished::place(target)?;
-        let special = None;
-        if target.is_dir() {
-            let name = asked.clone().unwrap_or_default();
-            return Ok(Self {
-                is_new: false,
-                folder: target.to_owned(),
-                asked,
-                name,
-                is_named: false,
-                special,
-                keep_all,
-            });
-        }
-        if target.exists() && is_folder {
-            bail!("{} is no folder", target.display());
-        }
-        if wants_folder && !is_folder {
-            bail!("there is no folder {}", target.display());
-        }
-        if asked.is_none() {
-            fs::create_dir(target).with_context(|| format!("can't make {}", target.display()))?;
-            let name = OsString::new();
-            return Ok(Self {
-                is_new: true,
-                folder: target.to_owned(),
-                asked,
-                name,
-                is_named: false,
-                special,
-                keep_all,
-            });
-        }
-        let (place, special) = match place {
-            unfinished::Place::File { path, .. } => (path, None),
-            unfinished::Place::Special => (target.to_owned(), Some(target.to_owned())),
+        let place = match foreign.find(target, How::Follow) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                bail!("there is no folder {}", split(target).0.display())
+            }
+            place => place.with_context(|| format!("can't write {}", target.display()))?,
         };
-        let parent = match place.parent() {
-            Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
-            Some(parent) => parent,
-            None => Path::new("/"),
+        let is_special = unfinished::is_special(&place)?;
+        let open = |folder: &Path| {
+            Folder::at(folder).with_context(|| format!("can't open {}", target.display()))
         };
-        if !parent.is_dir() {
-            bail!("there is no folder {}", parent.display());
-        }
-        let name = place.file_name().unwrap_or_default().to_owned();
-        Ok(Self {
-            is_new: false,
-            folder: parent.to_owned(),
-            asked,
-            name,
-            is_named: true,
-            special,
+        let within = |top, is_new| Self {
+            top,
+            folder: target.to_owned(),
+            is_new,
+            asked: asked.clone(),
+            name: asked.clone().unwrap_or_default(),
+            is_named: false,
+            special: None,
             keep_all,
+        };
+        match place.stat().map(shoal_files::kind) {
+            Some(FileType::Directory) => return Ok(within(open(&place.itself()?)?, false)),
+            Some(_) if is_folder => bail!("{} is no folder", target.display()),
+            _ if wants_folder && !is_folder => bail!("there is no folder {}", target.display()),
+            _ => {}
+        }
+        let parent = open(&place.parent())?;
+        if asked.is_none() {
+            let made =
+                fs::create_dir(place.place()).and_then(|()| parent.plain(place.name.as_ref()));
+            return Ok(within(
+                made.with_context(|| format!("can't make {}", target.display()))?,
+                true,
+            ));
+        }
+        Ok(Self {
+            folder: split(&place.real).0.to_owned(),
+            name: place.name.clone(),
+            is_named: true,
+            special: is_special.then_some(place),
+            ..within(parent, false)
         })
     }
 
@@ -244,8 +235,7 @@ impl Unpack {
     fn unpack(&self, archive: impl Read) -> anyhow::Result<LeftOut> {
         let mut archive = Archive::new(BufReader::with_capacity(PIECE, archive));
         let mut left_out = LeftOut::default();
-        let top = Folder::at(&self.folder);
-        let top = top.with_context(|| format!("can't open {}", self.folder.display()))?;
+        let top = &self.top;
         // The hashes of what has been made. Another name of a file that was here before might be where others can read it.
         let (hasher, mut own) = (RandomState::new(), HashSet::new());
         // Each is in the one before, and gets its times when nothing more is made in it.
@@ -265,7 +255,7 @@ impl Unpack {
                 write_to(special, &entry, &mut archive)?;
                 continue;
             }
-            let place = self.place(&top, &within)?;
+            let place = self.place(&within)?;
             let is_named = self.is_named && within == Path::new(&self.name);
             let made = match entry.kind {
                 Kind::Directory => {
@@ -283,7 +273,7 @@ impl Unpack {
                     place.make_file(&entry, &mut archive, self.keep_all)
                 }
                 Kind::HardLink => {
-                    let first = self.place(&top, &self.within(entry.target())?)?;
+                    let first = self.place(&self.within(entry.target())?)?;
                     if left_out.devices.contains(&first.path) {
                         continue;
                     }
@@ -313,10 +303,10 @@ impl Unpack {
     }
 
     /// Links, whoever made them, must not lead out of the folder.
-    fn place(&self, top: &Folder, within: &Path) -> anyhow::Result<Place> {
+    fn place(&self, within: &Path) -> anyhow::Result<Place> {
         let (above, name) = split(within);
         let path = self.folder.join(above);
-        let folder = match top.plain(above) {
+        let folder = match self.top.plain(above) {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => {
                 bail!("{} is a link: nothing is copied through it", path.display())
             }
@@ -350,31 +340,31 @@ impl Unpack {
 
 /// Only a file has contents for a pipe or a device.
 fn write_to(
-    special: &Path,
+    special: &Found,
     entry: &Entry,
     archive: &mut Archive<impl BufRead>,
 ) -> anyhow::Result<()> {
+    let shown = special.real.display();
     if entry.kind != Kind::File {
-        bail!("{} takes what is in a file, and this is none", special.display());
+        bail!("{shown} takes what is in a file, and this is none");
     }
-    let found = special.metadata().map(|found| found.file_type());
-    let is_device = found.as_ref().is_ok_and(|one| one.is_block_device() || one.is_char_device());
+    let kind = special.stat().map(shoal_files::kind);
+    let is_device = matches!(kind, Some(FileType::BlockDevice | FileType::CharacterDevice));
     // Elsewhere it may have come with an earlier copy, and be the host's disk.
-    if is_device && !special.canonicalize().is_ok_and(|place| place.starts_with("/dev")) {
-        bail!("{} is a device outside /dev: nothing is copied to it", special.display());
+    if is_device && !special.is_descriptor && !special.real.starts_with("/dev") {
+        bail!("{shown} is a device outside /dev: nothing is copied to it");
     }
-    let file = open_special(special);
-    let written = file.and_then(|file| archive.copy(entry, file));
-    written.with_context(|| format!("can't write {}", special.display()))
+    let written = open_special(special).and_then(|file| archive.copy(entry, file));
+    written.with_context(|| format!("can't write {shown}"))
 }
 
 /// For writing. A pipe without a reader is waited for, and that is told.
-fn open_special(special: &Path) -> io::Result<fs::File> {
-    let flags = OFlags::WRONLY | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let opened = match open(special, flags | OFlags::NONBLOCK, Mode::empty()) {
+fn open_special(special: &Found) -> io::Result<fs::File> {
+    let (itself, flags) = (special.itself()?, OFlags::WRONLY | OFlags::NOCTTY | OFlags::CLOEXEC);
+    let opened = match open(&itself, flags | OFlags::NONBLOCK, Mode::empty()) {
         Err(Errno::NXIO) => {
-            output::note(format_args!("waiting for somebody to read {}", special.display()));
-            open(special, flags, Mode::empty())
+            output::note(format_args!("waiting for somebody to read {}", special.real.display()));
+            open(&itself, flags, Mode::empty())
         }
         opened => opened,
     }?;
@@ -414,7 +404,7 @@ mod tests {
     }
 
     fn unpack(path: &str, target: &Path, archive: &[u8]) -> anyhow::Result<LeftOut> {
-        Unpack::new(path, target, false, false)?.unpack(archive)
+        Unpack::new(path, target, false, false, &Foreign::default())?.unpack(archive)
     }
 
     #[test]
@@ -531,7 +521,10 @@ mod tests {
             builder.append_data(&mut header, path, io::empty()).unwrap();
         }
         let archive = builder.into_inner().unwrap();
-        Unpack::new("/app", home.path(), true, true).unwrap().unpack(&archive[..]).unwrap();
+        Unpack::new("/app", home.path(), true, true, &Foreign::default())
+            .unwrap()
+            .unpack(&archive[..])
+            .unwrap();
         for path in ["app", "app/pipe", "app/file", "app/link"] {
             let found = fs::symlink_metadata(home.path().join(path)).unwrap();
             let owner = (found.uid(), found.gid());
@@ -561,7 +554,9 @@ mod tests {
         let target = home.path().join("backup");
         for kind in [EntryType::Symlink, EntryType::Block, EntryType::Char] {
             let archive = archive(&[("app", kind, 0o644, "x")]);
-            let refused = Unpack::new("/app", &target, false, true).unwrap().unpack(&archive[..]);
+            let refused = Unpack::new("/app", &target, false, true, &Foreign::default())
+                .unwrap()
+                .unpack(&archive[..]);
             assert!(refused.unwrap_err().to_string().contains("in the container"));
             assert!(target.symlink_metadata().is_err());
         }

@@ -1,7 +1,7 @@
 //! Reads a file, or a folder with all that is in it, to carry it to the nodes.
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -13,6 +13,8 @@ use shoal_files::{Folder, kind, regular_at};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{FileEntry, FileTree};
+
+use crate::foreign::Found;
 
 /// Bytes of a tree at the most, as the managers have it; a little is left for what they add.
 pub(super) const MOST: usize = 1000 * 1024;
@@ -28,18 +30,18 @@ pub(super) enum Obstacle {
     Unreadable(String),
 }
 
-/// What is at a path; a link there is followed, as when it is mounted, and those below are kept.
+/// A file or a folder; links below it are kept.
 ///
 /// A container may have the folder as well: what it puts in the place of a file or folder meanwhile leads nowhere else, and
 /// no device is opened.
-pub(super) fn read(path: &Path) -> Result<FileTree, Obstacle> {
+pub(super) fn read(found: &Found) -> Result<FileTree, Obstacle> {
     let mut reader = Reader { entries: Vec::new(), left: MOST };
-    let failed = |error: io::Error| unreadable(path, &error);
-    let real = fs::canonicalize(path).map_err(failed)?;
-    match Folder::at(&real) {
-        Ok(folder) => reader.add_folder(&folder, &real, Path::new(""))?,
+    let failed = |error: io::Error| unreadable(&found.real, &error);
+    let itself = found.itself().map_err(failed)?;
+    match Folder::at(&itself) {
+        Ok(folder) => reader.add_folder(&folder, &found.real, Path::new(""))?,
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            reader.add_file(regular_at(&real), &real, Path::new(""))?;
+            reader.add_file(regular_at(&itself), &found.real, Path::new(""))?;
         }
         Err(error) => return Err(failed(error)),
     }
@@ -153,10 +155,16 @@ impl Reader {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::symlink;
     use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
+    use crate::foreign::{Foreign, How};
+
+    fn read(path: &Path) -> Result<FileTree, Obstacle> {
+        super::read(&Foreign::default().find(path, How::Follow).unwrap())
+    }
 
     #[test]
     fn a_tree_has_what_is_in_a_folder_and_is_the_same_when_that_is() {

@@ -10,10 +10,10 @@ use shoal_proto::v1::{BuildSecret, BuildSpec};
 use super::bases;
 use crate::command::build::context::{Contexts, Held, Script, Source, is_address};
 use crate::command::build::options::{caches, epoch};
-use crate::command::build::place::Foreign;
 use crate::command::build::run::Job;
 use crate::command::build::secret;
 use crate::command::stack::written::Written;
+use crate::foreign::Foreign;
 
 /// One for each image: services that say the same of one have it together. `image`: what another service of the
 /// file runs, which is not built now.
@@ -68,7 +68,7 @@ pub(super) fn all(
 pub(super) fn foreign(builds: &[&ServiceBuild], written: &Written) -> Foreign {
     let contexts =
         builds.iter().flat_map(|build| build.additional_contexts.values().chain([&build.context]));
-    written.with(contexts.cloned())
+    written.foreign().and(contexts)
 }
 
 fn is_same(one: &ServiceBuild, other: &ServiceBuild) -> bool {

@@ -1,0 +1,98 @@
+//! The list of the host's folders that containers of a node have been able to write to. A link in one may be a container's,
+//! also long after that has gone, and nothing of the link itself tells: a container's root is the host's.
+//!
+//! The agent adds to it where it makes a container's mounts, and `ctl` reads it (docs/decisions/0034).
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// Its name, beside the agent's socket.
+pub const FILE: &str = "written";
+
+const FOLDER: u8 = b'w';
+const GUARDED: u8 = b'g';
+
+/// Absolute paths without links.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Written {
+    /// Those that a container could write to.
+    pub folders: BTreeSet<PathBuf>,
+    /// Parts of them, or all of one, that it was kept from, as by a mount over them.
+    pub guarded: BTreeSet<PathBuf>,
+}
+
+impl Written {
+    /// What a file has; nothing where there is none.
+    ///
+    /// # Errors
+    /// It can't be read.
+    pub fn read(file: &Path) -> io::Result<Self> {
+        match std::fs::read(file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            bytes => Ok(Self::decode(&bytes?)),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Self {
+        let mut written = Self::default();
+        for entry in bytes.split(|byte| *byte == 0) {
+            let path = |bytes| PathBuf::from(OsStr::from_bytes(bytes));
+            match entry {
+                [FOLDER, rest @ ..] => written.folders.insert(path(rest)),
+                [GUARDED, rest @ ..] => written.guarded.insert(path(rest)),
+                _ => continue,
+            };
+        }
+        written
+    }
+
+    /// As a file has it. Each entry begins with a zero, so more can be appended, also behind one that a full disk has cut off.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for (kind, paths) in [(FOLDER, &self.folders), (GUARDED, &self.guarded)] {
+            for path in paths {
+                bytes.extend([0, kind]);
+                bytes.extend(path.as_os_str().as_bytes());
+            }
+        }
+        bytes
+    }
+
+    /// What the other has not.
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        Self { folders: &self.folders - &other.folders, guarded: &self.guarded - &other.guarded }
+    }
+
+    /// Takes in what the other has.
+    pub fn extend(&mut self, other: Self) {
+        self.folders.extend(other.folders);
+        self.guarded.extend(other.guarded);
+    }
+
+    /// Paths of both kinds.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.folders.len() + self.guarded.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_appended_behind_a_torn_entry_is_read() {
+        let of = |folder: &str| Written {
+            folders: [folder.into()].into(),
+            guarded: [Path::new(folder).join("a\nb")].into(),
+        };
+        let bytes = [&of("/srv/one").encode()[..7], &of("/srv/two").encode()].concat();
+        let read = Written::decode(&bytes);
+        assert_eq!(of("/srv/two").without(&read), Written::default());
+    }
+}

@@ -1,0 +1,114 @@
+//! Keeps the node's list of the folders that containers have been able to write to ([`shoal_files::written`]): on the disk, and
+//! as a copy beside the socket for those who may use that.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use shoal_files::written::Written;
+use shoal_manager::file;
+
+/// Paths from which on those are dropped that are not there. Until then a disk that is not mounted loses none.
+const MANY: usize = 10_000;
+
+#[derive(Debug)]
+pub(crate) struct WrittenFolders {
+    file: PathBuf,
+    copy: PathBuf,
+    /// That of the socket.
+    group: u32,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug)]
+struct Known {
+    written: Written,
+    /// How many there may be before it is looked which are left.
+    most: usize,
+}
+
+impl WrittenFolders {
+    /// # Errors
+    /// The file can't be read, or the copy not be made.
+    pub(crate) fn open(file: PathBuf, copy: PathBuf, group: u32) -> io::Result<Self> {
+        let written = Written::read(&file)?;
+        publish(&copy, group, &written)?;
+        let known = Known { most: MANY.max(2 * written.count()), written };
+        Ok(Self { file, copy, group, known: Mutex::new(known) })
+    }
+
+    /// Before a container gets them. Waits for the disk where one is new.
+    ///
+    /// # Errors
+    /// There is no room.
+    pub(crate) fn add(&self, wanted: &Written) -> io::Result<()> {
+        if wanted.count() == 0 {
+            return Ok(());
+        }
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = wanted.without(&known.written);
+        if new.count() == 0 {
+            return Ok(());
+        }
+        if known.written.count() >= known.most {
+            self.drop_missing(&mut known)?;
+        }
+        append(&self.file, &new)?.sync_data()?;
+        append(&self.copy, &new)?;
+        known.written.extend(new);
+        Ok(())
+    }
+
+    fn drop_missing(&self, known: &mut Known) -> io::Result<()> {
+        let Written { folders, guarded } = &mut known.written;
+        folders.retain(|path| !matches!(path.try_exists(), Ok(false)));
+        guarded.retain(|path| path.ancestors().any(|folder| folders.contains(folder)));
+        known.most = MANY.max(2 * known.written.count());
+        file::replace(&self.file, |file| file.write_all(&known.written.encode()))?;
+        publish(&self.copy, self.group, &known.written)
+    }
+}
+
+fn append(path: &Path, new: &Written) -> io::Result<File> {
+    let mut file = File::options().append(true).create(true).mode(0o600).open(path)?;
+    file.write_all(&new.encode())?;
+    Ok(file)
+}
+
+fn publish(copy: &Path, group: u32, written: &Written) -> io::Result<()> {
+    let partial = copy.with_extension("partial");
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
+    file.write_all(&written.encode())?;
+    fchown(&file, None, Some(group))?;
+    file.set_permissions(Permissions::from_mode(0o640))?;
+    fs::rename(partial, copy)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn folders_outlive_a_reboot_and_of_many_those_go_that_are_not_there() {
+        let dir = tempfile::tempdir().unwrap();
+        let (copy, group) = (dir.path().join("copy"), dir.path().metadata().unwrap().gid());
+        let open = || WrittenFolders::open(dir.path().join("file"), copy.clone(), group).unwrap();
+        let of = |folders| Written { folders, ..Written::default() };
+        let there = of([dir.path().to_owned()].into());
+        open().add(&there).unwrap();
+        fs::remove_file(&copy).unwrap();
+        let list = open();
+        assert_eq!(Written::read(&copy).unwrap(), there);
+
+        list.add(&of((0..MANY).map(|number| dir.path().join(number.to_string())).collect()))
+            .unwrap();
+        list.add(&of(["/".into()].into())).unwrap();
+        drop(open());
+        assert_eq!(Written::read(&copy).unwrap(), of(["/".into(), dir.path().into()].into()));
+    }
+}

@@ -1,0 +1,152 @@
+//! How `ctl` comes to a file of this host's that it reads or writes for containers, images and builds. The path may pass a folder
+//! that is somebody else's to write to: a container's, or that of a Dockerfile's people. No link there leads out of it, or they
+//! would say what is read for them, and where is written what they have made (docs/decisions/0034).
+
+mod walk;
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use shoal_files::Folder;
+use shoal_files::shared::is_hosts_own;
+use shoal_files::written::{self, Written};
+
+pub(crate) use walk::{Found, How, leads_out, planted};
+use walk::{Identity, Rules};
+
+/// That of the socket which is used where none is named.
+const USUAL_RUN_DIR: &str = "/run/shoal";
+
+static RUN_DIR: OnceLock<PathBuf> = OnceLock::new();
+
+/// Says which agent is asked, by the URL of its socket.
+pub(crate) fn ask(host: &str) {
+    if let Some(dir) = host.strip_prefix("unix://").and_then(|path| Path::new(path).parent()) {
+        RUN_DIR.get_or_init(|| dir.to_owned());
+    }
+}
+
+/// Those folders: all that this host's agent has listed, volumes, and those that a command knows of.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Foreign {
+    /// Some may be yet to be made.
+    named: Vec<PathBuf>,
+    /// Who can write to a folder around it asks for what he likes: those are none.
+    compose_file: Option<PathBuf>,
+}
+
+impl Foreign {
+    /// With these too.
+    pub(crate) fn and<P: Into<PathBuf>>(&self, folders: impl IntoIterator<Item = P>) -> Self {
+        let named = self.named.iter().cloned().chain(folders.into_iter().map(Into::into));
+        Self { named: named.collect(), compose_file: self.compose_file.clone() }
+    }
+
+    /// For what a compose file names, whose path is absolute; none: it is standard input.
+    pub(crate) fn of_project(compose_file: Option<PathBuf>) -> Self {
+        Self { named: Vec::new(), compose_file }
+    }
+
+    /// Holds what the path means, or the place for it.
+    ///
+    /// # Errors
+    /// A link leads out ([`leads_out`]), or a folder on the way can't be entered.
+    pub(crate) fn find(&self, path: &Path, how: How) -> io::Result<Found> {
+        let real = self.compose_file.as_ref().and_then(|file| file.canonicalize().ok());
+        let around =
+            self.compose_file.iter().chain(&real).flat_map(|file| file.ancestors().skip(1));
+        let known = Known {
+            written: listed()?,
+            named: self.named.iter().filter_map(|folder| identity(folder)).collect(),
+            trusted: around.filter_map(identity).collect(),
+        };
+        walk::walk(path, how, &known)
+    }
+
+    /// Tells early what would be refused later.
+    ///
+    /// # Errors
+    /// A link leads out.
+    pub(crate) fn check(&self, path: &Path) -> io::Result<()> {
+        self.find(path, How::Follow).err().filter(leads_out).map_or(Ok(()), Err)
+    }
+
+    /// A file to read. In such a folder it is a regular one: to open another kind may do something.
+    ///
+    /// # Errors
+    /// As [`Self::find`], or it can't be opened.
+    pub(crate) fn file(&self, path: impl AsRef<Path>) -> io::Result<File> {
+        self.find(path.as_ref(), How::Follow)?.read()
+    }
+
+    /// All of such a file.
+    ///
+    /// # Errors
+    /// As [`Self::file`], or it is no UTF-8.
+    pub(crate) fn text(&self, path: impl AsRef<Path>) -> io::Result<String> {
+        io::read_to_string(self.file(path)?)
+    }
+
+    /// # Errors
+    /// As [`Self::find`], or it is no folder.
+    pub(crate) fn folder(&self, path: &Path) -> io::Result<Folder> {
+        Folder::at(&self.find(path, How::Follow)?.itself()?)
+    }
+}
+
+/// Read anew each time: a container may have begun since.
+fn listed() -> io::Result<Written> {
+    let read = |dir: &Path| {
+        let file = dir.join(written::FILE);
+        match Written::read(&file) {
+            // Nor may he use that agent's socket.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(Written::default()),
+            read => read.map_err(|error| io::Error::other(format!("{}: {error}", file.display()))),
+        }
+    };
+    // The socket may be one that is forwarded from another host.
+    let mut written = read(Path::new(USUAL_RUN_DIR))?;
+    if let Some(dir) = RUN_DIR.get().filter(|dir| *dir != Path::new(USUAL_RUN_DIR)) {
+        written.extend(read(dir)?);
+    }
+    Ok(written)
+}
+
+fn identity(folder: &Path) -> Option<Identity> {
+    fs::metadata(folder).ok().map(|found| (found.dev(), found.ino()))
+}
+
+/// What holds for one walk.
+struct Known {
+    written: Written,
+    named: Vec<Identity>,
+    trusted: Vec<Identity>,
+}
+
+impl Rules for Known {
+    fn is_foreign(&self, folder: &Path, identity: Identity) -> bool {
+        let is_written = self.written.folders.contains(folder)
+            || self.named.contains(&identity)
+            || is_volume(folder);
+        let is_hosts = || folder.starts_with("/proc") || is_hosts_own(folder);
+        is_written && !self.trusted.contains(&identity) && !is_hosts()
+    }
+
+    fn is_guarded(&self, path: &Path) -> bool {
+        self.written.guarded.contains(path)
+    }
+}
+
+/// Of a path without links.
+pub(crate) fn is_in_volume(path: &Path) -> bool {
+    path.ancestors().any(is_volume)
+}
+
+/// Whether it has the files of a volume, an agent's or Docker's.
+fn is_volume(folder: &Path) -> bool {
+    folder.ends_with("_data")
+        && folder.ancestors().nth(2).is_some_and(|all| all.ends_with("volumes"))
+}

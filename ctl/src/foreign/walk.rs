@@ -1,0 +1,362 @@
+//! Walks a path as the kernel does (path_resolution(7)), one name at a time and each from the open folder before it, so that
+//! what is swapped in meanwhile leads nowhere else. A link that lies in a foreign folder is followed, but from then on the walk
+//! stays in that folder, and out of its guarded parts.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+
+use rustix::fs::{
+    CWD, FileType, Mode, OFlags, PROC_SUPER_MAGIC, Stat, fstat, fstatfs, mkdirat, openat,
+    readlinkat,
+};
+use rustix::io::Errno;
+use shoal_files::{kind, regular_at};
+
+/// Links that are followed in one path (path_resolution(7)).
+const MOST_LINKS: usize = 40;
+
+/// A device, and an inode of it.
+pub(super) type Identity = (u64, u64);
+
+/// Whose the folders are. Paths are absolute and without links.
+pub(super) trait Rules {
+    /// Whether somebody else can write to it, and so to all in it.
+    fn is_foreign(&self, folder: &Path, identity: Identity) -> bool;
+    /// Whether he is kept from it, though it is in such a folder.
+    fn is_guarded(&self, path: &Path) -> bool;
+}
+
+/// What is done at the path's end, and with what is missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum How {
+    /// A link at the end is followed.
+    Follow,
+    /// It is what is meant.
+    KeepLink,
+    /// All that is missing is made, as folders.
+    MakeFolders,
+}
+
+#[derive(Debug)]
+struct LeadsOut(PathBuf);
+
+impl std::error::Error for LeadsOut {}
+
+impl std::fmt::Display for LeadsOut {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "a link leads out of a folder that a container or a build has had, {}, or to a part of it that was kept \
+             from them; if the link is yours, name what it leads to",
+            self.0.display()
+        )
+    }
+}
+
+/// Whether that is the error of a link which is not followed.
+pub(crate) fn leads_out(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<LeadsOut>())
+}
+
+/// What a path means.
+#[derive(Debug)]
+pub(crate) struct Found {
+    /// That it is in, or is itself where the name is `.`.
+    folder: OwnedFd,
+    pub(crate) name: OsString,
+    /// What has the name, without being opened; none: nothing has.
+    there: Option<(OwnedFd, Stat)>,
+    /// Its path without links, as it was.
+    pub(crate) real: PathBuf,
+    /// It lies in a foreign folder.
+    pub(crate) is_foreign: bool,
+    /// It is a stranger's, in a folder that all can write to.
+    pub(crate) is_planted: bool,
+    /// It is what a process has open, as /dev/stdout is (proc_pid_fd(5)).
+    pub(crate) is_descriptor: bool,
+}
+
+impl Found {
+    /// None where nothing is there.
+    pub(crate) fn stat(&self) -> Option<&Stat> {
+        self.there.as_ref().map(|(_, found)| found)
+    }
+
+    /// A path to what was found, whatever has its name by now. Good for as long as this is there.
+    pub(crate) fn itself(&self) -> io::Result<PathBuf> {
+        Ok(held(&self.there.as_ref().ok_or(Errno::NOENT)?.0))
+    }
+
+    /// The same to its folder.
+    pub(crate) fn parent(&self) -> PathBuf {
+        held(&self.folder)
+    }
+
+    /// The same to its name, for calls that follow no link there.
+    pub(crate) fn place(&self) -> PathBuf {
+        self.parent().join(&self.name)
+    }
+
+    /// See [`super::Foreign::file`].
+    pub(super) fn read(&self) -> io::Result<File> {
+        let is_folder = self.stat().is_some_and(|found| kind(found) == FileType::Directory);
+        match self.is_foreign && !is_folder {
+            true => regular_at(&self.itself()?)?
+                .ok_or_else(|| io::Error::other("it is no regular file")),
+            false => File::open(self.itself()?),
+        }
+    }
+}
+
+/// A folder on the way.
+struct Level {
+    folder: OwnedFd,
+    found: Stat,
+    real: PathBuf,
+    is_foreign: bool,
+}
+
+struct Walk<'a> {
+    rules: &'a dyn Rules,
+    /// From the root to where it is; never empty.
+    levels: Vec<Level>,
+    /// The level that it may not leave, since it has followed a link within.
+    floor: Option<usize>,
+    /// The names to come, the next one last.
+    rest: Vec<OsString>,
+    links: usize,
+}
+
+pub(super) fn walk(path: &Path, how: How, rules: &dyn Rules) -> io::Result<Found> {
+    if path.as_os_str().is_empty() {
+        return Err(Errno::NOENT.into());
+    }
+    let mut walk = Walk { rules, levels: Vec::new(), floor: None, rest: Vec::new(), links: 0 };
+    walk.begin(hold(CWD, if path.is_absolute() { "/" } else { "." }.as_ref())?)?;
+    walk.prepend(path);
+    let found = loop {
+        let name = walk.rest.pop().unwrap_or_else(|| ".".into());
+        if name == ".." {
+            walk.go_up()?;
+        } else if let Some(found) = walk.step(name, how)? {
+            break found;
+        }
+    };
+    let Some(floor) = walk.floor else { return Ok(found) };
+    let mut within =
+        found.real.ancestors().take_while(|path| path.starts_with(&walk.levels[floor].real));
+    match within.any(|path| rules.is_guarded(path)) {
+        true => Err(walk.refusal(floor)),
+        false => Ok(found),
+    }
+}
+
+impl Walk<'_> {
+    /// At a folder, with those around it as far as they can be seen.
+    fn begin(&mut self, folder: OwnedFd) -> io::Result<()> {
+        self.levels.clear();
+        let mut next = Some(folder);
+        while let Some(folder) = next {
+            let real = fs::read_link(held(&folder))?;
+            let level = self.level(folder, real)?;
+            if self
+                .levels
+                .last()
+                .is_some_and(|below| identity(&below.found) == identity(&level.found))
+            {
+                break;
+            }
+            next = hold(&level.folder, "..".as_ref()).ok();
+            self.levels.push(level);
+        }
+        self.levels.reverse();
+        Ok(())
+    }
+
+    fn level(&self, folder: OwnedFd, real: PathBuf) -> io::Result<Level> {
+        let found = fstat(&folder)?;
+        Ok(Level {
+            is_foreign: self.rules.is_foreign(&real, identity(&found)),
+            folder,
+            found,
+            real,
+        })
+    }
+
+    fn here(&self) -> &Level {
+        &self.levels[self.levels.len() - 1]
+    }
+
+    fn prepend(&mut self, path: &Path) {
+        let parts = path
+            .components()
+            .filter(|part| matches!(part, Component::Normal(_) | Component::ParentDir));
+        self.rest.extend(parts.rev().map(|part| part.as_os_str().to_owned()));
+    }
+
+    fn refusal(&self, floor: usize) -> io::Error {
+        io::Error::other(LeadsOut(self.levels[floor].real.clone()))
+    }
+
+    fn go_up(&mut self) -> io::Result<()> {
+        match self.floor {
+            Some(floor) if floor + 1 == self.levels.len() => Err(self.refusal(floor)),
+            _ if self.levels.len() > 1 => {
+                self.levels.pop();
+                Ok(())
+            }
+            _ => self.begin(hold(&self.here().folder, "..".as_ref())?),
+        }
+    }
+
+    /// Some at the end.
+    fn step(&mut self, name: OsString, how: How) -> io::Result<Option<Found>> {
+        let is_last = self.rest.is_empty();
+        let opened = match hold(&self.here().folder, &name) {
+            Err(Errno::NOENT) if how == How::MakeFolders => self.make(&name)?,
+            Err(Errno::NOENT) if is_last => return self.end(name, None, false).map(Some),
+            opened => opened?,
+        };
+        let found = fstat(&opened)?;
+        match kind(&found) {
+            FileType::Symlink if !is_last || how != How::KeepLink => {
+                self.follow(name, &opened, &found)
+            }
+            _ if is_last => self.end(name, Some((opened, found)), false).map(Some),
+            FileType::Directory => {
+                self.levels.push(self.level(opened, self.here().real.join(name))?);
+                Ok(None)
+            }
+            _ => Err(Errno::NOTDIR.into()),
+        }
+    }
+
+    fn make(&self, name: &OsStr) -> io::Result<OwnedFd> {
+        if let Some(floor) = self.floor.filter(|floor| self.is_in_guarded_part(*floor)) {
+            return Err(self.refusal(floor));
+        }
+        match mkdirat(&self.here().folder, name, Mode::from_raw_mode(0o777)) {
+            Ok(()) | Err(Errno::EXIST) => Ok(hold(&self.here().folder, name)?),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn is_in_guarded_part(&self, floor: usize) -> bool {
+        self.levels[floor..].iter().any(|level| self.rules.is_guarded(&level.real))
+    }
+
+    fn follow(
+        &mut self,
+        name: OsString,
+        link: &OwnedFd,
+        found: &Stat,
+    ) -> io::Result<Option<Found>> {
+        self.links += 1;
+        if self.links > MOST_LINKS {
+            return Err(Errno::LOOP.into());
+        }
+        if is_planted(found, &self.here().found) {
+            return Err(planted(&self.here().real.join(name)));
+        }
+        // The innermost: who writes to that need not have the one around it.
+        self.floor = self.floor.max(self.levels.iter().rposition(|level| level.is_foreign));
+        if self.floor.is_none() && fstatfs(link)?.f_type == PROC_SUPER_MAGIC {
+            return self.jump(name);
+        }
+        let target = readlinkat(link, c"", Vec::new())?;
+        let mut target = Path::new(OsStr::from_bytes(target.as_bytes()));
+        match self.floor {
+            _ if target.is_relative() => {}
+            None => self.begin(hold(CWD, "/".as_ref())?)?,
+            Some(floor) => {
+                target = target
+                    .strip_prefix(&self.levels[floor].real)
+                    .map_err(|_| self.refusal(floor))?;
+                self.levels.truncate(floor + 1);
+            }
+        }
+        self.prepend(target);
+        Ok(None)
+    }
+
+    /// The links of /proc do not say where they lead.
+    fn jump(&mut self, name: OsString) -> io::Result<Option<Found>> {
+        let opened =
+            openat(&self.here().folder, &name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        let found = fstat(&opened)?;
+        if kind(&found) != FileType::Directory {
+            return match self.rest.is_empty() {
+                true => self.end(name, Some((opened, found)), true).map(Some),
+                false => Err(Errno::NOTDIR.into()),
+            };
+        }
+        self.begin(opened)?;
+        // Another root is a container's.
+        self.levels[0].is_foreign |=
+            identity(&self.levels[0].found) != identity(&rustix::fs::stat("/")?);
+        Ok(None)
+    }
+
+    fn end(
+        &self,
+        name: OsString,
+        there: Option<(OwnedFd, Stat)>,
+        is_descriptor: bool,
+    ) -> io::Result<Found> {
+        let here = self.here();
+        Ok(Found {
+            folder: here.folder.try_clone()?,
+            real: if name == "." { here.real.clone() } else { here.real.join(&name) },
+            is_foreign: self.levels.iter().any(|level| level.is_foreign),
+            is_planted: there.as_ref().is_some_and(|(_, found)| is_planted(found, &here.found)),
+            is_descriptor,
+            name,
+            there,
+        })
+    }
+}
+
+/// What has the name, a link too, without opening it.
+fn hold(folder: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
+    let open = |flags| {
+        openat(
+            &folder,
+            name,
+            flags | OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        )
+    };
+    // Only who asks for a folder has one mounted on demand (autofs).
+    match open(OFlags::DIRECTORY) {
+        Err(Errno::NOTDIR | Errno::LOOP) => open(OFlags::empty()),
+        opened => opened,
+    }
+}
+
+fn held(file: &OwnedFd) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+fn identity(found: &Stat) -> Identity {
+    (found.st_dev, found.st_ino)
+}
+
+/// Whether it is a stranger's in a folder such as /tmp, by the rule of `protected_symlinks` (proc_sys_fs(5)).
+fn is_planted(found: &Stat, folder: &Stat) -> bool {
+    const FOR_ALL: u32 = 0o1002;
+    let trusted = [folder.st_uid, rustix::process::geteuid().as_raw()];
+    folder.st_mode & FOR_ALL == FOR_ALL && !trusted.contains(&found.st_uid)
+}
+
+/// The error of what [`Found::is_planted`].
+pub(crate) fn planted(path: &Path) -> io::Error {
+    let why = format!("{} is another user's, in a folder that all can write to", path.display());
+    io::Error::new(ErrorKind::PermissionDenied, why)
+}
+
+#[cfg(test)]
+mod tests;

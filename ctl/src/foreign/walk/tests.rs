@@ -1,0 +1,122 @@
+use std::os::unix::fs::symlink;
+
+use super::*;
+
+/// `app` and `app/inner` are foreign, and `app/private` is guarded. Each folder has a `file` with its name.
+struct Host {
+    _dir: tempfile::TempDir,
+    top: PathBuf,
+}
+
+impl Rules for Host {
+    fn is_foreign(&self, folder: &Path, _: Identity) -> bool {
+        ["app", "app/inner"].iter().any(|name| folder == self.top.join(name))
+    }
+
+    fn is_guarded(&self, path: &Path) -> bool {
+        path == self.top.join("app/private")
+    }
+}
+
+impl Host {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
+        for folder in ["", "app", "app/data", "app/inner", "app/private", "other"] {
+            fs::create_dir_all(top.join(folder)).unwrap();
+            fs::write(top.join(folder).join("file"), folder).unwrap();
+        }
+        Self { _dir: dir, top }
+    }
+
+    /// A target that begins with a slash is one from the top.
+    fn link(&self, name: &str, target: &str) {
+        let target = target.strip_prefix('/').map_or(target.into(), |rest| self.top.join(rest));
+        symlink(target, self.top.join(name)).unwrap();
+    }
+
+    /// None: it is refused.
+    fn read(&self, path: impl AsRef<Path>) -> Option<String> {
+        match walk(&self.top.join(path), How::Follow, self) {
+            Err(error) if leads_out(&error) => None,
+            found => Some(io::read_to_string(found.unwrap().read().unwrap()).unwrap()),
+        }
+    }
+}
+
+#[test]
+fn a_link_is_followed_as_far_as_whoever_may_have_made_it_comes_himself() {
+    for (link, target, path, read) in [
+        ("link", "other", "link/file", Some("other")),
+        ("link", "/app/data", "link/../../other/file", Some("other")),
+        ("link", "app/private", "link/file", Some("app/private")),
+        ("app/link", "data/file", "app/link", Some("app/data")),
+        ("app/link", "/app/inner", "app/link/file", Some("app/inner")),
+        ("app/data/link", "..", "app/data/link/file", Some("app")),
+        ("app/link", "../other", "app/link/file", None),
+        ("app/link", "/other/file", "app/link", None),
+        ("app/link", "/app/../file", "app/link", None),
+        ("app/link", "../app/file", "app/link", None),
+        ("app/link", ".", "app/link/../file", None),
+        ("app/link", "private/file", "app/link", None),
+        ("app/inner/link", "../file", "app/inner/link", None),
+        ("app/inner/link", "/app/file", "app/inner/link", None),
+    ] {
+        let host = Host::new();
+        host.link(link, target);
+        assert_eq!(host.read(path).as_deref(), read, "{link} -> {target}");
+    }
+}
+
+#[test]
+fn it_is_the_same_from_a_folder_that_is_open() {
+    let host = Host::new();
+    host.link("app/data/out", "/file");
+    let open = hold(CWD, host.top.join("app/data").as_os_str()).unwrap();
+    assert_eq!(host.read(held(&open).join("../file")).as_deref(), Some("app"));
+    assert_eq!(host.read(held(&open).join("out")), None);
+}
+
+#[test]
+fn no_folder_is_made_where_no_link_may_lead() {
+    let host = Host::new();
+    host.link("app/out", "../other");
+    host.link("app/in", "private");
+    let make = |path: &str| walk(&host.top.join(path), How::MakeFolders, &host);
+    assert_eq!(make("app/a/b").unwrap().real, host.top.join("app/a/b"));
+    for path in ["app/out/new", "app/in/new"] {
+        assert!(leads_out(&make(path).unwrap_err()) && !host.top.join(path).exists(), "{path}");
+    }
+}
+
+#[test]
+fn a_folder_that_is_swapped_for_a_link_leads_nowhere_else() {
+    let host = Host::new();
+    host.link("app/link", "../other");
+    let (one, other) = (host.top.join("app/data"), host.top.join("app/link"));
+    std::thread::scope(|scope| {
+        let swapping = scope.spawn(|| {
+            for _ in 0..10_000 {
+                rustix::fs::renameat_with(
+                    CWD,
+                    &one,
+                    CWD,
+                    &other,
+                    rustix::fs::RenameFlags::EXCHANGE,
+                )
+                .unwrap();
+            }
+        });
+        while !swapping.is_finished() {
+            assert_ne!(host.read("app/data/file").as_deref(), Some("other"));
+        }
+    });
+}
+
+#[test]
+fn a_pipe_in_a_foreign_folder_is_not_opened() {
+    let host = Host::new();
+    let pipe = host.top.join("app/pipe");
+    rustix::fs::mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
+    assert!(walk(&pipe, How::Follow, &host).unwrap().read().is_err());
+}
