@@ -28,6 +28,7 @@ mod program;
 mod proxy;
 mod reach;
 mod record;
+mod rtnl;
 mod ruleset;
 mod share;
 mod sticky;

@@ -18,15 +18,28 @@ use rtnetlink::sys::{AsyncSocket as _, SocketAddr};
 use rtnetlink::{Handle, LinkBridge, LinkUnspec, RouteMessageBuilder};
 
 use crate::error::NetworkError;
+use crate::rtnl;
 
 /// Netlink to this process's own network namespace.
 pub(crate) fn connect() -> Result<Handle, NetworkError> {
+    let (connection, handle) = open()?;
+    rtnl::drive(connection).map_err(NetworkError::io(Path::new("netlink")))?;
+    Ok(handle)
+}
+
+/// Netlink to the calling thread's, which has a runtime of its own.
+pub(crate) fn connect_here() -> Result<Handle, NetworkError> {
+    let (connection, handle) = open()?;
+    tokio::spawn(connection);
+    Ok(handle)
+}
+
+fn open() -> Result<(impl Future<Output = ()> + Send, Handle), NetworkError> {
     let failed = || NetworkError::io(Path::new("netlink"));
     let (mut connection, handle, _) = rtnetlink::new_connection().map_err(failed())?;
     // To the kernel alone: who has `NET_ADMIN` in the namespace could send to it too.
     connection.socket_mut().socket_mut().connect(&SocketAddr::new(0, 0)).map_err(failed())?;
-    tokio::spawn(connection);
-    Ok(handle)
+    Ok((connection, handle))
 }
 
 /// The index of a device that is there.
@@ -68,7 +81,7 @@ pub(crate) fn nowhere(
     addresses: impl IntoIterator<Item = Ipv4Addr>,
 ) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
     let mut own = BTreeSet::new();
-    for one in getifaddrs().map_err(unknown)? {
+    for one in rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(unknown)? {
         let ip = |known: Option<SockaddrStorage>| Some(known?.as_sockaddr_in()?.ip());
         let Some(address) = ip(one.address) else { continue };
         own.insert(address);
@@ -88,8 +101,8 @@ fn unknown(error: nix::errno::Errno) -> NetworkError {
 
 /// The device that has an address.
 pub(crate) fn device_of(address: Ipv4Addr) -> Result<Option<String>, NetworkError> {
-    let all = getifaddrs().map_err(unknown)?;
-    let mut own = all.filter(|one| {
+    let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(unknown)?;
+    let mut own = all.into_iter().filter(|one| {
         let known = one.address.as_ref().and_then(|known| known.as_sockaddr_in());
         known.is_some_and(|known| known.ip() == address)
     });

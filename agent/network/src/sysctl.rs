@@ -13,7 +13,7 @@ const NEIGHBOURS: [(&str, u32); 3] =
     [("gc_thresh3", 1 << 18), ("gc_thresh2", 1 << 15), ("gc_thresh1", 1 << 12)];
 
 fn write(path: &Path, value: &str) -> Result<(), NetworkError> {
-    fs::write(path, value).map_err(NetworkError::io(path))
+    crate::rtnl::call(|| fs::write(path, value)).map_err(NetworkError::io(path))
 }
 
 /// A parameter of an interface in the network of the calling thread: `net.ipv4.conf.IFNAME.log_martians`.

@@ -14,7 +14,7 @@ use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBu
 
 use crate::antispoof::Antispoof;
 use crate::error::NetworkError;
-use crate::link::{add_address, add_route, connect, exists_already, index};
+use crate::link::{add_address, add_route, connect_here, exists_already, index};
 use crate::sysctl;
 
 /// The host's address on the link to each container. IPv6 has no way to answer for a whole subnet.
@@ -138,7 +138,7 @@ pub(crate) async fn set_up_inside(
 }
 
 async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
-    let handle = connect()?;
+    let handle = connect_here()?;
     let up = LinkUnspec::new_with_index(index("lo")?).up().build();
     handle.link().set(up).execute().await.map_err(NetworkError::netlink("bring lo up"))?;
     for interface in interfaces {
