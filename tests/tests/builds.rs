@@ -504,3 +504,28 @@ fn a_dockerfile_reads_nothing_from_networks_of_the_cluster() {
     let why = format!("{address} is this machine, on its own link or a container");
     assert!(built.error.contains(&why), "{built:#?}");
 }
+
+/// Who is handed a file can pin a page of it, close it, and write when it has been hashed.
+#[test]
+fn the_layer_of_a_command_that_could_hand_its_files_to_another_is_a_copy() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let shop = Shop::new();
+    for (option, is_copied) in [
+        ("", false),
+        ("--mount=type=tmpfs,target=/m", false),
+        ("--mount=type=cache,target=/c", true),
+        ("--mount=type=cache,target=/c,ro", true),
+        ("--network=host", true),
+    ] {
+        let copies = || shop.agent.log().matches("could reach another's socket").count();
+        let before = copies();
+        let dockerfile = format!("FROM busybox\nRUN {option} echo '{option}' >/file\n");
+        let entitlements = vec!["network.host".to_owned()];
+        shop.build_as(BuildSpec { entitlements, ..spec(&dockerfile) }).must();
+        assert_eq!(copies() > before, is_copied, "{option}");
+        assert_eq!(shop.run(&["cat", "/file"]).trim(), option);
+    }
+}

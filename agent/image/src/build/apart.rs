@@ -6,6 +6,9 @@
 //! folder to no second one (`index=on`; overlayfs.rst, "Sharing and copying layers"). So a second one is tried. Where it
 //! is refused, for whatever reason, the layer is a copy.
 //!
+//! A page of a file can outlast all of that: a system call pins it first and writes to it when it likes (process_vm_writev(2),
+//! direct I/O). No trial shows it, so the layer is a copy wherever the command could hand a descriptor to another.
+//!
 //! It is a copy as well where its archive would not tell all of it. A layer is known by its archive, also to others'
 //! images: a socket in its folder would hide a file of theirs.
 
@@ -21,6 +24,7 @@ use rustix::io::Errno;
 use rustix::mount::{FsOpenFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsopen};
 use shoal_files::{Folder, is_packed_whole};
 
+use super::run::{Command, CommandMount, MountSource, NetworkMode};
 use crate::error::{ImageError, is_full};
 use crate::layer::{Archive, Bound, LayerError, extract_layer, pack_as};
 use crate::remove::remove_tree;
@@ -43,20 +47,19 @@ pub(super) struct Own {
 }
 
 impl Own {
-    /// Those that were written to a snapshot, whose container is gone. `is_insecure`: it could make any device, and
-    /// none of the host's is in a layer.
+    /// Those that were written to a snapshot, whose container is gone. `exposure`: as [`exposure`] has told of its command.
     pub(super) fn of(
         store: &Inner,
         snapshot: &Snapshot,
-        is_insecure: bool,
+        exposure: Option<&str>,
         stop: &Stop,
     ) -> Result<Self, ImageError> {
         let is_whole = || {
             let is_whole = Folder::at(&snapshot.upper).and_then(|top| is_packed_whole(&top));
             is_whole.map_err(|error| ImageError::io("read", &snapshot.upper, error))
         };
-        let why = if is_insecure {
-            "it had all rights"
+        let why = if let Some(why) = exposure {
+            why
         } else if !is_free(snapshot, &store.content.layout().empty()) {
             "somebody has its files open"
         } else if !is_whole()? {
@@ -73,6 +76,22 @@ impl Own {
 
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+}
+
+/// Why a command's files can't be taken as they are, whatever is found there.
+pub(super) fn exposure(command: &Command) -> Option<&'static str> {
+    let is_shared = |mount: &CommandMount| match mount.source {
+        MountSource::Folder { .. } | MountSource::Socket { .. } => true,
+        MountSource::Layers { .. } | MountSource::Memory { .. } | MountSource::File { .. } => false,
+    };
+    if command.is_insecure {
+        // It could make any device, and none of the host's is in a layer.
+        Some("it had all rights")
+    } else if command.network == NetworkMode::Host || command.mounts.iter().any(is_shared) {
+        Some("it could reach another's socket")
+    } else {
+        None
     }
 }
 
@@ -194,7 +213,7 @@ mod tests {
         let held = File::options().write(true).open(root.join("file")).unwrap();
         assert!(Command::new("umount").arg("-l").arg(&root).status().unwrap().success());
 
-        let own = || Own::of(&store.inner, &snapshot, false, &Stop::default()).unwrap();
+        let own = || Own::of(&store.inner, &snapshot, None, &Stop::default()).unwrap();
         let copied = own();
         assert_ne!(copied.path(), snapshot.upper);
         held.write_all_at(b"EVIL", 0).unwrap();

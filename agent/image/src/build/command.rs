@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use shoal_dockerfile::{Instruction, Mount, Network, Owner, Place, Run, Sharing as Shared};
 use tokio::sync::mpsc;
 
-use super::apart::Own;
+use super::apart::{Own, exposure};
 use super::arguments;
 use super::copy;
 use super::error::{BuildError, CopyError, at};
@@ -445,7 +445,7 @@ impl Work<'_> {
         self.solver
             .store
             .blocking(&command.id.clone(), move |store| {
-                let own = Own::of(store, command.snapshot(), command.is_insecure, &stop)?;
+                let own = Own::of(store, command.snapshot(), exposure(&command), &stop)?;
                 let upper = own.path();
                 let io = |error| ImageError::io("read", upper, error);
                 let asked = command.mounts.iter().map(|mount| &mount.target[..]);
