@@ -28,7 +28,7 @@ pub(super) struct Volumes {
     stack: String,
     /// Where those of tasks have a placeholder, a pattern for all of them.
     names: Vec<String>,
-    /// Those that it has from elsewhere, though it may have made them once.
+    /// Those that it has from elsewhere, though it may have made them once, and those of other stacks.
     external: Vec<String>,
 }
 
@@ -37,17 +37,22 @@ impl Volumes {
     pub(super) async fn of(client: &mut Client, stack: &str) -> Result<Self, Status> {
         let stacks = client.control.list_stacks(ListStacksRequest {}).await?.into_inner().stacks;
         let stacks = stacks.into_iter().filter_map(|summary| summary.stack);
-        let found = stacks.filter_map(|one| one.spec).find(|spec| spec.name == stack);
-        Ok(found.as_ref().map(Self::made_by).unwrap_or_default())
+        let (own, others): (Vec<_>, Vec<_>) =
+            stacks.filter_map(|one| one.spec).partition(|spec| spec.name == stack);
+        Ok(own.first().map(|spec| Self::made_by(spec, &others)).unwrap_or_default())
     }
 
-    /// Not those that were there before.
-    fn made_by(spec: &StackSpec) -> Self {
+    /// Not those that were there before, nor those that another stack names too: the label is that of the last to mount one.
+    fn made_by(spec: &StackSpec, others: &[StackSpec]) -> Self {
         let names = |external: bool| {
             let those = spec.volumes.iter().filter(|volume| volume.external == external);
-            those.map(|volume| pattern(&volume.name)).collect()
+            those.map(|volume| pattern(&volume.name)).collect::<Vec<_>>()
         };
-        Self { stack: spec.name.clone(), names: names(false), external: names(true) }
+        // Patterns of two stacks mostly meet where their names do not.
+        let shared =
+            others.iter().flat_map(|other| &other.volumes).map(|volume| volume.name.clone());
+        let external = names(true).into_iter().chain(shared).collect();
+        Self { stack: spec.name.clone(), names: names(false), external }
     }
 
     fn may_have(&self, name: &str) -> bool {
@@ -155,15 +160,18 @@ mod tests {
             volume("media", true),
             volume("shop_kept-data", true),
         ];
-        let volumes = Volumes::made_by(&StackSpec {
-            name: "shop".to_owned(),
-            volumes,
-            ..StackSpec::default()
-        });
+        let volumes = Volumes::made_by(
+            &StackSpec { name: "shop".to_owned(), volumes, ..StackSpec::default() },
+            &[StackSpec {
+                volumes: vec![volume("shop_both-data", false), volume("{{.Service.Name}}", false)],
+                ..StackSpec::default()
+            }],
+        );
         for (name, stack, goes) in [
             ("shop_db", Some("shop"), true),
             ("shop_db", Some("other"), false),
             ("shop_kept-data", Some("shop"), false),
+            ("shop_both-data", Some("shop"), false),
             ("shop_db2", Some("shop"), false),
             ("shop_7-data", Some("shop"), true),
             ("shop_old-data", None, false),
