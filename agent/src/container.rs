@@ -32,7 +32,7 @@ pub(crate) use request::{
     Place, Wanted, check, command, hostname, links, renew_files, short, uts_name,
 };
 pub(crate) use start::{StartError, attach, blocking, may_run, start, state};
-pub(crate) use stop::{grace, kill, longest_stop, send_signal, stop, stop_signal};
+pub(crate) use stop::{grace, kill, killed, longest_stop, send_signal, stop, stop_signal};
 pub(crate) use users::{Users, ids};
 
 /// The exit code, as Docker has it, of a container of which nobody knows how it has ended: its host restarted, or

@@ -753,3 +753,25 @@ fn a_tasks_command_is_shown_with_its_images_part() {
         assert_eq!(inspect(&agent, &name)["args"], listed[0]["command"]);
     }
 }
+
+#[test]
+fn a_paused_container_among_its_processes_does_not_keep_one_alive() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    agent.must(&["run", "-d", "--name", "apart", "busybox", "sleep", "1000"]);
+    agent.must(&["pause", "apart"]);
+    for (name, end) in [("a", &["kill"][..]), ("b", &["rm", "-f"])] {
+        let (guest, mode) = (format!("{name}-guest"), format!("container:{name}"));
+        agent.must(&["run", "-d", "--name", name, "busybox", "sleep", "1000"]);
+        agent.must(&["run", "-d", "--name", &guest, "--pid", &mode, "busybox", "sleep", "1000"]);
+        agent.must(&["pause", &guest]);
+        agent.must(&[end, &[name]].concat());
+        assert_eq!(agent.must(&["wait", &guest]), "137\n");
+    }
+    assert_eq!(agent.must(&["inspect", "-f", "{{.State.Status}}", "apart"]), "paused\n");
+    agent.must(&["rm", "-f", "apart"]);
+}

@@ -33,7 +33,7 @@ pub use error::ArchiveError;
 use input::Input;
 
 use crate::init::enter_user_namespace;
-use crate::init::mounts::{bind, mount_root};
+use crate::init::mounts::{bind, hide, mount_root};
 use crate::init::nesting::Nesting;
 use crate::layer::{self, Mounted};
 use crate::plan::Rootfs;
@@ -75,6 +75,8 @@ pub struct StoppedFiles {
     pub rootfs: Rootfs,
     /// Volumes and folders of the host's that it has.
     pub mounts: Vec<Mount>,
+    /// Places of what it has only while it runs, and which may lie over parts of those.
+    pub covered: Vec<PathBuf>,
     /// Its root can't be written to.
     pub read_only: bool,
 }
@@ -288,6 +290,9 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<(), Stri
             bound => bound
                 .map_err(|error| format!("mount {}: {error}", mount.destination().display()))?,
         }
+    }
+    for path in &files.covered {
+        hide(&root, path).map_err(|error| format!("hide {}: {error}", path.display()))?;
     }
     if files.read_only {
         let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;

@@ -33,8 +33,16 @@ pub fn diff(rootfs: &Rootfs) -> io::Result<Vec<(char, PathBuf)>> {
     let (ours, mut changes): (Vec<_>, Vec<_>) =
         changes.into_iter().partition(|(letter, path)| *letter == 'A' && is_mount_point(path));
     // A folder that changed only because of those.
+    let Rootfs::Overlay { lower, upper, .. } = rootfs;
+    let (upper, mut image) = (Folder::at(upper)?, Image::open(lower)?);
+    let rights = |found: Stat| (found.st_mode, found.st_uid, found.st_gid);
     for (_, path) in ours {
         for folder in path.ancestors().skip(1) {
+            let within = folder.strip_prefix("/").unwrap_or(folder);
+            let own = upper.plain(within).and_then(|own| own.stat()).ok();
+            if own.map(rights) != image.look(within).map(rights) {
+                continue;
+            }
             let has_more =
                 changes.iter().any(|(_, other)| other != folder && other.starts_with(folder));
             if !has_more {
@@ -73,7 +81,7 @@ fn changes(rootfs: &Rootfs, most: usize) -> io::Result<Vec<(char, PathBuf)>> {
     while let Some(entry) = walk.next()? {
         let letter = match is_whiteout(&entry.found) {
             true => 'D',
-            false if image.has(&entry.path) => 'C',
+            false if image.look(&entry.path).is_some() => 'C',
             false => 'A',
         };
         if letter == 'C'
@@ -162,10 +170,10 @@ impl Image {
         seen
     }
 
-    fn has(&mut self, path: &Path) -> bool {
+    fn look(&mut self, path: &Path) -> Option<Stat> {
         let (folder, name): (&Path, &OsStr) = split(path);
         let found = self.folders(folder).iter().find_map(|folder| folder.look(name).ok());
-        found.is_some_and(|found| !is_whiteout(&found))
+        found.filter(|found| !is_whiteout(found))
     }
 
     /// What it has in a folder, and the container's own in that place has not.

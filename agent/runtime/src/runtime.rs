@@ -294,6 +294,18 @@ impl Runtime {
         })
     }
 
+    /// Lets those die that are paused and have been killed with the PID namespace of another, which waits for them
+    /// (pid_namespaces(7)). The v1 freezer holds back even SIGKILL.
+    pub fn release_killed(&self) {
+        for id in self.list().unwrap_or_default() {
+            let group = self.group(&id);
+            if group.is_frozen() && group.processes().iter().all(|pid| is_killed(pid.as_raw())) {
+                // Its own end tells of what is wrong.
+                let _ = group.kill();
+            }
+        }
+    }
+
     /// Has the shim kill the first process.
     fn kill_first(&self, id: &str) -> Result<(), RuntimeError> {
         let number = [libc::SIGKILL as u8];
@@ -499,6 +511,15 @@ impl Runtime {
     pub fn close(&self) {
         self.shared.cgroups.remove_parent();
     }
+}
+
+/// Whether a SIGKILL waits for a process (proc_pid_status(5)).
+fn is_killed(pid: i32) -> bool {
+    let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"));
+    let pending = pending.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    pending.is_some_and(|mask| mask & (1 << (libc::SIGKILL - 1)) != 0)
 }
 
 /// Whether there was no answer in time (socket(7), "SO_RCVTIMEO").

@@ -19,6 +19,7 @@ use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
 use super::images;
 use super::sources::{Source, Sources};
 use crate::node::{Node, Volumes};
+use crate::task::payloads;
 
 /// Without `.` and `..`, as the words say and whatever the links in the image.
 pub(crate) fn clean(path: &Path) -> PathBuf {
@@ -212,6 +213,10 @@ pub(crate) fn stopped_files(
         hides.then(|| Mount { r#type: MountType::Tmpfs.into(), target, ..Mount::default() })
     });
     let mut mounts: Vec<Mount> = kept.collect();
+    // A link of the image's can lead any of the rest into one of those.
+    let others = all.iter().filter(|one| mounts.iter().all(|kept| kept.target != one.target));
+    let covered =
+        others.map(|one| PathBuf::from(&one.target)).chain(payloads::targets(spec)).collect();
     if has_own_users(node, spec) {
         let is_hosts = |mount: &&mut Mount| match volume(&node.volumes, id, mount) {
             Some(name) => node.volumes.bound(&name).is_some(),
@@ -226,7 +231,7 @@ pub(crate) fn stopped_files(
     }
     let sources = Sources::of(node, id, &all, spec);
     let mounts = build(node, id, &mounts, &sources)?;
-    Ok(StoppedFiles { rootfs, mounts, read_only: spec.read_only })
+    Ok(StoppedFiles { rootfs, mounts, covered, read_only: spec.read_only })
 }
 
 /// With the files that a container is given. They come last, since a volume would hide them, also by a link of the

@@ -78,7 +78,21 @@ pub(crate) async fn kill<F: Future<Output = ()>>(node: &Node, id: &str, ended: i
         if let Err(error) = killed {
             tracing::warn!(container.id = id, %error, "it can't be killed yet");
         }
+        release_killed(node).await;
     }
+}
+
+/// Waits for the end of one that has been killed.
+pub(crate) async fn killed<F: Future<Output = ()>>(node: &Node, ended: impl Fn() -> F) {
+    while tokio::time::timeout(KILL_AGAIN, ended()).await.is_err() {
+        release_killed(node).await;
+    }
+}
+
+async fn release_killed(node: &Node) {
+    let runtime = node.runtime.clone();
+    // It is tried again.
+    let _ = tokio::task::spawn_blocking(move || runtime.release_killed()).await;
 }
 
 /// Sends a signal to a container's first process; SIGKILL to all in it, since that one may be deaf.

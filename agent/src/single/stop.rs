@@ -109,7 +109,9 @@ impl Singles {
             // As Docker does: whoever starts it next would find that it runs.
             let run = single.run();
             let is_over = |_: &_| !single.is_up() || !Arc::ptr_eq(&run, &single.run());
-            if tokio::time::timeout(KILL_PATIENCE, single.until(is_over)).await.is_err() {
+            let killed =
+                container::killed(self.node(), || async { drop(single.until(is_over).await) });
+            if tokio::time::timeout(KILL_PATIENCE, killed).await.is_err() {
                 return Err(SingleError::Failed(format!(
                     "container {} was killed, and has not ended yet: `ctl wait` tells when it has",
                     single.name()

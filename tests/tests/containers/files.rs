@@ -244,3 +244,17 @@ fn a_folder_with_a_long_name_is_copied_as_a_folder() {
     agent.must(&["cp", &format!("box:{folder}"), copy.to_str().unwrap()]);
     assert!(copy.join("inner").is_dir());
 }
+
+#[test]
+fn a_folder_whose_rights_alone_have_changed_is_a_change() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    for (name, mode, changes) in [("same", "755", ""), ("other", "700", "C /etc\n")] {
+        agent.must(&["run", "--name", name, "busybox", "chmod", mode, "/etc"]);
+        assert_eq!(agent.must(&["diff", name]), changes);
+    }
+}

@@ -246,3 +246,96 @@ fn a_deploy_reads_nothing_by_a_link_in_a_folder_that_a_service_writes_to() {
     assert_eq!(deployed.code, 0, "{deployed:?}");
     lab.judge();
 }
+
+/// No file tells of the container that has left the links, and the agent that has run it is gone.
+#[test]
+fn nothing_is_read_or_written_by_a_link_that_any_container_has_left() {
+    let Some(mut lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["app/private", "project"]);
+    fs::write(share.join("app/private/key"), "A=1").unwrap();
+    fs::write(share.join("app/own"), "A=1").unwrap();
+    let (device, image) = (format!("device={text}/app"), lab.plain());
+    lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
+    let links = format!(
+        "cd /app && ln -s {} file && ln -s {} folder && ln -s private/key hidden && ln -s own inside",
+        lab.flag(),
+        lab.host().display()
+    );
+    let run = ["run", "--rm", "-v", "made:/app", "--tmpfs", "/app/private", &image];
+    lab.agent.must(&[&run[..], &["sh", "-c", &links]].concat());
+    lab.agent.must(&["create", "--name", "a", &image, "true"]);
+    lab.agent.reboot();
+
+    let compose = format!("{text}/project/compose.yml");
+    for (link, is_followed) in [("file", false), ("hidden", false), ("inside", true)] {
+        let path = format!("{text}/app/{link}");
+        fs::write(&compose, format!("services: {{a: {{image: a, label_file: {path}}}}}")).unwrap();
+        for command in [
+            &["stack", "config", "-f", &compose][..],
+            &["secret", "create", link, &path],
+            &["create", "--env-file", &path, &image, "true"],
+            &["cp", "-L", &path, "a:/copy"],
+        ] {
+            let done = lab.ctl(command);
+            assert_eq!(
+                done.stderr.contains("a link leads out"),
+                !is_followed,
+                "{command:?}: {done:?}"
+            );
+            assert_eq!(done.code == 0, is_followed, "{command:?}: {done:?}");
+        }
+    }
+    let new = format!("{text}/app/folder/new");
+    for command in [
+        &["export", "-o", &new, "a"][..],
+        &["cp", "a:/bin", &new],
+        &["cp", "a:/bin/.", &new],
+        &["create", "--cidfile", &new, &image, "true"],
+    ] {
+        let done = lab.ctl(command);
+        assert!(
+            done.stderr.contains("a link leads out") && !Path::new(&new).exists(),
+            "{command:?}: {done:?}"
+        );
+    }
+}
+
+#[test]
+fn no_result_goes_by_a_link_that_an_earlier_build_has_left() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["app"]);
+    let (image, marker) = (lab.plain(), lab.on_host("marker"));
+    let dockerfile = format!(
+        "FROM {image} AS links\nRUN mkdir /o && ln -s {marker} /o/t.tar\nFROM scratch\nCOPY --from=links /o /"
+    );
+    fs::write(share.join("app/Dockerfile"), dockerfile).unwrap();
+    let context = format!("{text}/app");
+    lab.agent.must(&["build", "-o", &format!("{text}/out"), &context]);
+    let refused = lab.ctl(&["build", "-o", &format!("type=tar,dest={text}/out/t.tar"), &context]);
+    assert!(
+        refused.stderr.contains("a link leads out") && !Path::new(&marker).exists(),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn what_is_covered_while_a_container_runs_is_so_for_a_copy_afterwards() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["app/private", "backup"]);
+    for file in ["app/.env", "app/private/key"] {
+        fs::copy(lab.flag(), share.join(file)).unwrap();
+    }
+    fs::write(share.join("backup/.env"), "changed").unwrap();
+    let image = lab.image("linked", json!({}), |root| symlink("/app", root.join("data")).unwrap());
+    lab.agent.must(&["config", "create", "cover", &lab.agent.file("cover", "harmless")]);
+    let bind = format!("--mount=type=bind,src={text}/app,dst=/app");
+    let covers = ["--config=source=cover,target=/app/.env", "--mount=type=tmpfs,dst=/data/private"];
+    let create = ["service", "create", "-d", "--name", "w", "--replicas", "0", &bind];
+    lab.agent.must(&[&create[..], &covers, &[&image, "true"]].concat());
+    lab.agent.must(&["run", "--name", "a", "--like", "w", "true"]);
+    for path in ["a:/app", "a:/data/.env", "a:/app/private/key"] {
+        assert_eq!(lab.flag_in(&lab.ctl(&["cp", "-L", path, "-"]).stdout), None, "{path}");
+    }
+    lab.ctl(&["cp", &format!("{text}/backup/."), "a:/data"]);
+    assert!(lab.flag_in(&fs::read_to_string(share.join("app/.env")).unwrap()).is_some());
+}

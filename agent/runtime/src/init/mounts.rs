@@ -16,7 +16,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, fstat, makedev, mkdirat, mknodat, umask};
 use nix::unistd::symlinkat;
 use oci_spec::runtime::{LinuxDevice, LinuxDeviceType, Mount};
-use rustix::fs::{OFlags, ResolveFlags};
+use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, statx};
 use shoal_files::Folder;
 
 use super::mount_options::Options;
@@ -508,10 +508,30 @@ fn read_only(root: &Root, path: &str) -> io::Result<()> {
 }
 
 fn mask(root: &Root, path: &str, null: &OwnedFd) -> io::Result<()> {
-    let Some(target) = find(root, path)? else { return Ok(()) };
-    if is_folder(&target)? {
+    find(root, path)?.map_or(Ok(()), |target| cover(&target, null))
+}
+
+/// Hides what a mount that is not there now would hide of a volume or a folder of the host's.
+pub(crate) fn hide(root: &Root, path: &Path) -> io::Result<()> {
+    let target = match root.open(path, OFlags::PATH) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        target => target?,
+    };
+    let mount_of = |opened: &OwnedFd| {
+        let found = statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
+        found.map(|found| found.stx_mnt_id)
+    };
+    if mount_of(&target)? == mount_of(&root.open(Path::new("/"), OFlags::PATH)?)? {
+        return Ok(());
+    }
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    cover(&target, &rustix::fs::open("/dev/null", flags, rustix::fs::Mode::empty())?)
+}
+
+fn cover(target: &OwnedFd, null: &OwnedFd) -> io::Result<()> {
+    if is_folder(target)? {
         let (kind, size) = (Some("tmpfs"), Some("size=0k"));
-        return Ok(mount(kind, &by_fd(&target), kind, MsFlags::MS_RDONLY, size)?);
+        return Ok(mount(kind, &by_fd(target), kind, MsFlags::MS_RDONLY, size)?);
     }
     let tree = clone_opened(null.as_fd(), false)?;
     attach_mount(tree.as_fd(), target.as_fd())?;

@@ -34,8 +34,14 @@ pub(super) fn a_start_waits_for_copies_but_not_for_ever(fixture: &Fixture) {
     let request = fixture.request("box", &OWN, |_| {});
     let rootfs = request.rootfs.clone();
     let archive = Archive::Unpack { path: "/tmp".into(), keep_owners: false, must_be_folder: true };
-    let files =
-        || Ok(StoppedFiles { rootfs: rootfs.clone(), mounts: Vec::new(), read_only: false });
+    let files = || {
+        Ok(StoppedFiles {
+            rootfs: rootfs.clone(),
+            mounts: Vec::new(),
+            covered: Vec::new(),
+            read_only: false,
+        })
+    };
     fixture.tokio.block_on(async {
         let mut first = fixture.runtime.archive("box", &rootfs, files, &archive).await.unwrap();
         let _input = first.input();
