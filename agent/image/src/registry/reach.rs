@@ -113,6 +113,10 @@ impl Reach {
 
     /// Those of a name's addresses that may be asked.
     fn choose(&self, name: &str, mut all: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, Near> {
+        // `localhost`: any login can listen at the one of its two addresses that a registry has left free.
+        if all.iter().any(|one| one.is_ipv4() && one.ip().is_loopback()) {
+            all.retain(|one| one.is_ipv4() || !one.ip().is_loopback());
+        }
         if self.0.registry.as_deref() == Some(name) {
             let mut furthest = self.furthest();
             *furthest = all
@@ -178,6 +182,14 @@ fn is_near(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn localhost_is_one_address() {
+        let reach = Reach::new("localhost", Arc::new(|_| false));
+        let [six, four] = ["[::1]:0", "127.0.0.1:0"].map(|text| text.parse().unwrap());
+        assert_eq!(reach.choose("localhost", vec![six, four]).unwrap(), [four]);
+        assert_eq!(reach.choose("localhost", vec![six]).unwrap(), [six]);
+    }
 
     #[test]
     fn this_machine_and_its_link_are_near() {

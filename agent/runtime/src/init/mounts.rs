@@ -513,8 +513,11 @@ fn mask(root: &Root, path: &str, null: &OwnedFd) -> io::Result<()> {
 
 /// Hides what a mount that is not there now would hide of a volume or a folder of the host's.
 pub(crate) fn hide(root: &Root, path: &Path) -> io::Result<()> {
+    let leads_nowhere = |error: &io::Error| {
+        matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP))
+    };
     let target = match root.open(path, OFlags::PATH) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if leads_nowhere(&error) => return Ok(()),
         target => target?,
     };
     let mount_of = |opened: &OwnedFd| {
