@@ -103,6 +103,20 @@ impl Registry {
         );
     }
 
+    /// It answers nobody meanwhile.
+    pub fn pause(&self, is_paused: bool) {
+        for child in &self.children {
+            let signal = if is_paused { "-STOP" } else { "-CONT" };
+            assert!(
+                Command::new("kill")
+                    .args([signal, &child.id().to_string()])
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+        }
+    }
+
     /// As a power cut does.
     pub fn stop(&mut self) {
         for mut child in self.children.drain(..) {

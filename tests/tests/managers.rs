@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use shoal_tests::{Agent, Managers, skip, turn, until};
+use shoal_tests::{Agent, Managers, Registry, skip, turn, until};
 
 /// A write that a manager takes at once or after an election.
 fn write(agent: &Agent, value: &str) -> bool {
@@ -461,6 +461,48 @@ fn what_is_fenced_has_its_time_to_start_and_to_stop() {
     agent.must(&["node", "update", "--availability", "drain", "m1"]);
     let said = || agent.ctl(&["service", "logs", "app_db"]).stdout;
     until("it has come to its own end", said, |said| said.contains("saved"));
+}
+
+#[test]
+fn what_is_fenced_and_was_replaced_before_its_start_does_not_start() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let (manager, worker) = (&cluster.managers[0], &cluster.workers[0]);
+    manager.must(&["node", "update", "--availability", "pause", "m1"]);
+    manager.must(&["cluster", "update", "--fencing-lease", "4s", "--node-down-after", "2s"]);
+    let mut registry = Registry::new();
+    registry.serve(&worker.host);
+    let image = format!("{}/db", registry.address());
+    worker.import_busybox();
+    worker.must(&["tag", "busybox", &image]);
+    worker.must(&["push", &image]);
+    worker.must(&["rmi", &image]);
+
+    // Its pull holds it up until its node's lease is over.
+    registry.pause(true);
+    let starts = manager.file("starts", "");
+    let mount = format!("--mount=type=bind,src={starts},dst=/starts");
+    let create = ["service", "create", "-d", "--name", "db", "--fenced", "--no-resolve-image"];
+    let command = ["sh", "-c", "hostname >>/starts; sleep 1000"];
+    manager.must(&[&create[..], &["--stop-grace-period=2s", &mount, &image], &command].concat());
+    let tasks = || manager.must(&["service", "ps", "db"]);
+    until("it pulls", tasks, |tasks| tasks.contains("Preparing"));
+    cluster.switch.plug(2, false);
+    manager.must(&["tag", "busybox", &image]);
+    manager.must(&["node", "update", "--availability", "active", "m1"]);
+    let started = || std::fs::read_to_string(&starts).unwrap().lines().count();
+    until("another runs in its place", started, |count| *count == 1);
+    registry.pause(false);
+    let containers = || std::fs::read_dir(worker.dir().join("run/containers")).unwrap().count();
+    until("it waits for a lease", containers, |count| *count == 1);
+
+    cluster.switch.plug(2, true);
+    until("it has gone", containers, |count| *count == 0);
+    assert_eq!(started(), 1, "{}", tasks());
+    manager.must(&["service", "rm", "db"]);
 }
 
 #[test]

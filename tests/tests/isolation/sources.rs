@@ -209,6 +209,16 @@ fn no_link_of_a_builds_own_is_followed() {
 }
 
 #[test]
+fn no_dockerfile_is_read_by_a_link_out_of_a_named_context() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["app"]);
+    symlink(lab.flag(), share.join("Dockerfile")).unwrap();
+    let (file, named) = (format!("{text}/Dockerfile"), format!("--build-context=root={text}"));
+    let refused = lab.ctl(&["build", "-f", &file, &named, &format!("{text}/app")]);
+    assert!(refused.stderr.contains("a link leads out"), "{refused:?}");
+}
+
+#[test]
 fn a_deploy_reads_nothing_by_a_link_in_a_folder_that_a_service_writes_to() {
     let Some(lab) = Lab::open() else { return };
     let (share, _) = share(&lab, &["app"]);
