@@ -11,7 +11,7 @@ use std::process::Command;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildSecret, BuildSpec, BuildSsh};
 use shoal_tests::builder::{Built, build};
-use shoal_tests::{Agent, skip, turn, until};
+use shoal_tests::{Agent, Registry, skip, turn, until};
 
 struct Shop {
     agent: Agent,
@@ -527,5 +527,25 @@ fn the_layer_of_a_command_that_could_hand_its_files_to_another_is_a_copy() {
         shop.build_as(BuildSpec { entitlements, ..spec(&dockerfile) }).must();
         assert_eq!(copies() > before, is_copied, "{option}");
         assert_eq!(shop.run(&["cat", "/file"]).trim(), option);
+    }
+}
+
+#[test]
+fn what_a_command_has_only_mounted_is_in_no_cache_image() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let shop = Shop::new();
+    let mut registry = Registry::new();
+    registry.serve(&shop.agent.host);
+    shop.write("token", "secret");
+    let cache = format!("{}/cache", registry.address());
+    // The second time it is in the node's own cache.
+    for _ in 0..2 {
+        let dockerfile = "FROM busybox\nRUN --mount=target=/src touch /made\n";
+        shop.build_as(BuildSpec { cache_to: vec![cache.clone()], ..spec(dockerfile) }).must();
+        let layers = shop.agent.must(&["image", "inspect", "-f", "{{len .RootFS.Layers}}", &cache]);
+        assert_eq!(layers, "1\n");
     }
 }

@@ -13,6 +13,7 @@ use super::apart::{Own, exposure};
 use super::arguments;
 use super::copy;
 use super::error::{BuildError, CopyError, at};
+use super::exchange::MOUNTED;
 use super::files::{Files, Layer};
 use super::lay::Done;
 use super::put::Put;
@@ -343,7 +344,7 @@ impl Work<'_> {
         let mut put = Put::all(context, self.solver.now);
         put.parents = true;
         put.sources[0].path.clone_from(&source);
-        let description = format!("mounted from the context: {source}");
+        let description = format!("{MOUNTED}{source}");
         let mason = self.mason(Vec::new(), &description);
         let _turn = self.solver.turns.acquire().await;
         let laid = self.solver.store.spawn(move |_| mason.put(&put)).await;
