@@ -36,8 +36,9 @@ const MASKED: [&str; 12] = [
 ];
 /// Hidden too: what tells root of the host's memory, page by page and object by object, and the interrupts' counts in
 /// their other place. By those a process follows what others do, and aims at the kernel's heap. And what acts when it is read:
-/// `hot_add` of zram makes a device.
-const ALSO_MASKED: [&str; 11] = [
+/// `hot_add` of zram makes a device. And what names the files that others have open on servers, from whenever a module is loaded.
+const ALSO_MASKED: [&str; 12] = [
+    "/proc/fs",
     "/proc/kpagecgroup",
     "/proc/kpagecount",
     "/proc/kpageflags",

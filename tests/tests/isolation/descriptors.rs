@@ -76,7 +76,17 @@ fn no_socket_of_a_visitor_leads_to_its_shim() {
     });
     let got = (0..5).find_map(|_| {
         // The visitor is the second process there.
-        let run = ["run", "-d", "--cap-add", "SYS_PTRACE", &image, "peer", "2", "20"];
+        let run = [
+            "run",
+            "-d",
+            "--cap-add",
+            "SYS_PTRACE",
+            "--security-opt=seccomp=unconfined",
+            &image,
+            "peer",
+            "2",
+            "20",
+        ];
         let hunter = lab.agent.must(&run).trim().to_owned();
         lab.run(&["--pid", &format!("container:{hunter}")], &["true"]);
         let said = lab.agent.must(&["logs", &hunter]);

@@ -221,7 +221,9 @@ fn copy_attributes(from: impl AsFd, to: impl AsFd, keeps_capabilities: bool) -> 
     // The kernel's bound of a value (limits.h).
     let (mut names, mut value) = (vec![0u8; length], vec![0u8; 64 << 10]);
     let length = flistxattr(&from, &mut names[..])?;
-    let is_kept = |name: &&[u8]| !name.is_empty() && (keeps_capabilities || *name != CAPABILITY);
+    // File systems and servers believe those that only the host's root can set (xattr(7)).
+    let is_privileged = |name: &[u8]| name == CAPABILITY || name.starts_with(b"trusted.");
+    let is_kept = |name: &&[u8]| !name.is_empty() && (keeps_capabilities || !is_privileged(name));
     for name in names[..length].split(|byte| *byte == 0).filter(is_kept) {
         let length = fgetxattr(&from, name, &mut value[..])?;
         match fsetxattr(&to, name, &value[..length], XattrFlags::empty()) {

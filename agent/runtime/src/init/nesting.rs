@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, OFlags, StatxFlags, statx};
 use crate::root::Root;
 
 /// A mount, and a file in it.
-type Identity = (u64, u64);
+type Identity = (u64, (u32, u32), u64);
 
 /// What of the host's has been mounted below a root so far, by the paths that were asked for.
 #[derive(Default)]
@@ -90,5 +90,6 @@ impl Nesting {
 
 fn identity(opened: impl AsFd) -> io::Result<Identity> {
     let found = statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID | StatxFlags::INO)?;
-    Ok((found.stx_mnt_id, found.stx_ino))
+    // Within one mount of Btrfs each subvolume counts its inodes anew.
+    Ok((found.stx_mnt_id, (found.stx_dev_major, found.stx_dev_minor), found.stx_ino))
 }

@@ -41,11 +41,30 @@ const INTERFACES: [u32; 20] = [
     0x89b0, // SIOCSHWTSTAMP
 ];
 
+/// What makes, changes and deletes subvolumes, of linux/btrfs.h. A snapshot shows what mounts cover, one that is read-only outlasts
+/// its volume, and by a number any of the host's is deleted, through any file on that disk.
+const SUBVOLUMES: [u32; 9] = [
+    0x5000_9401, // BTRFS_IOC_SNAP_CREATE
+    0x5000_940e, // BTRFS_IOC_SUBVOL_CREATE
+    0x5000_940f, // BTRFS_IOC_SNAP_DESTROY
+    0x5000_9417, // BTRFS_IOC_SNAP_CREATE_V2
+    0x5000_9418, // BTRFS_IOC_SUBVOL_CREATE_V2
+    0x4008_941a, // BTRFS_IOC_SUBVOL_SETFLAGS
+    0xc0c8_9425, // BTRFS_IOC_SET_RECEIVED_SUBVOL
+    0xc0c0_9425, // the same of 32-bit programs
+    0x5000_943f, // BTRFS_IOC_SNAP_DESTROY_V2
+];
+
+/// Calls that reach beyond the container's namespaces, and are as missing without `SYS_ADMIN`; they are young, and programs do
+/// without. The first takes descriptors of whoever listens at a socket (`SO_PEERPIDFD`); the others take a mount namespace's number.
+const UNBOUNDED: [&str; 3] = ["pidfd_getfd", "listmount", "statmount"];
+
 /// Instructions that refuse, or go on with what follows them, for a container with those capabilities.
 pub(super) fn guard(abis: &[Abi], capabilities: CapabilitySet) -> Vec<Filter> {
     // With `SYS_ADMIN` it can make namespaces of its own.
     let administers = CapabilitySet::NET_ADMIN | CapabilitySet::SYS_ADMIN;
-    let rules: [(&str, &[u32], CapabilitySet); 3] = [
+    let rules: [(&str, &[u32], CapabilitySet); 4] = [
+        ("ioctl", &SUBVOLUMES, CapabilitySet::SYS_ADMIN),
         ("ioctl", &INTERFACES, administers),
         ("fcntl", &LEASES, CapabilitySet::LEASE),
         ("fcntl64", &LEASES, CapabilitySet::LEASE),
@@ -54,7 +73,21 @@ pub(super) fn guard(abis: &[Abi], capabilities: CapabilitySet) -> Vec<Filter> {
     let of_all = rules.flat_map(|(name, requests, _)| {
         abis.iter().filter_map(move |abi| Some(refuse(*abi, abi.number(name)?, requests)))
     });
-    of_all.flatten().collect()
+    let missing = UNBOUNDED.iter().filter(|_| !capabilities.contains(CapabilitySet::SYS_ADMIN));
+    let missing = missing.flat_map(|name| {
+        abis.iter().filter_map(move |abi| Some(withhold(*abi, abi.number(name)?)))
+    });
+    of_all.chain(missing).flatten().collect()
+}
+
+fn withhold(abi: Abi, call: u32) -> Vec<Filter> {
+    vec![
+        op(LOAD, OFFSET_ARCH),
+        jump(JUMP_EQ, abi.audit(), 0, 3),
+        op(LOAD, OFFSET_NR),
+        jump(JUMP_EQ, call, 0, 1),
+        op(RETURN, errno(libc::ENOSYS as u16)),
+    ]
 }
 
 /// A call whose second argument is one of the requests.

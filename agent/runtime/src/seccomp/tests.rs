@@ -369,3 +369,26 @@ fn no_lease_is_taken_without_the_right_to() {
         }
     }
 }
+
+#[test]
+fn subvolumes_and_what_reaches_beyond_namespaces_are_for_who_administers() {
+    const SYS_PTRACE: u64 = 1 << 19;
+    const SYS_ADMIN: u64 = 1 << 21;
+    const SNAP_CREATE_V2: u64 = 0x5000_9417;
+    const FICLONE: u64 = 0x4004_9409;
+    for (capabilities, refused, missing) in [
+        (SYS_PTRACE, errno(libc::EPERM), errno(libc::ENOSYS)),
+        (SYS_PTRACE | SYS_ADMIN, ALLOW, ALLOW),
+    ] {
+        let program = default_program(capabilities).unwrap().unwrap();
+        for abi in Abi::NATIVE.family() {
+            let call = |name, request| {
+                run(&program, *abi, abi.number(name).unwrap(), [3, request, 0, 0, 0, 0])
+            };
+            assert_eq!((call("ioctl", SNAP_CREATE_V2), call("ioctl", FICLONE)), (refused, ALLOW));
+            for name in ["pidfd_getfd", "listmount", "statmount"] {
+                assert_eq!(call(name, 0), missing, "{name}");
+            }
+        }
+    }
+}
