@@ -24,7 +24,9 @@ static RUN_DIR: OnceLock<PathBuf> = OnceLock::new();
 
 /// Says which agent is asked, by the URL of its socket.
 pub(crate) fn ask(host: &str) {
-    if let Some(dir) = host.strip_prefix("unix://").and_then(|path| Path::new(path).parent()) {
+    let socket =
+        host.strip_prefix("unix://").map(|path| fs::canonicalize(path).unwrap_or(path.into()));
+    if let Some(dir) = socket.as_deref().and_then(Path::parent) {
         RUN_DIR.get_or_init(|| dir.to_owned());
     }
 }
@@ -130,13 +132,22 @@ impl Rules for Known {
     fn is_foreign(&self, folder: &Path, identity: Identity) -> bool {
         let is_written = self.written.folders.contains(folder)
             || self.named.contains(&identity)
-            || is_volume(folder);
-        let is_hosts = || folder.starts_with("/proc") || is_hosts_own(folder);
+            || is_volume(folder)
+            // With `--ipc host`, which is no mount of theirs.
+            || folder == Path::new("/dev/shm");
+        let is_hosts = || {
+            folder.starts_with("/proc") || folder == Path::new("/dev/pts") || is_hosts_own(folder)
+        };
         is_written && !self.trusted.contains(&identity) && !is_hosts()
     }
 
     fn is_guarded(&self, path: &Path) -> bool {
         self.written.guarded.contains(path)
+    }
+
+    fn has_guarded_part(&self, folder: &Path) -> bool {
+        let mut from = self.written.guarded.range(folder.to_owned()..);
+        from.next().is_some_and(|part| part.starts_with(folder))
     }
 }
 

@@ -5,12 +5,15 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Its name, beside the agent's socket.
 pub const FILE: &str = "written";
+
+/// Bytes that are read of it: millions of folders.
+const MOST: u64 = 256 << 20;
 
 const FOLDER: u8 = b'w';
 const GUARDED: u8 = b'g';
@@ -30,10 +33,16 @@ impl Written {
     /// # Errors
     /// It can't be read.
     pub fn read(file: &Path) -> io::Result<Self> {
-        match std::fs::read(file) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
-            bytes => Ok(Self::decode(&bytes?)),
+        let mut bytes = Vec::new();
+        match crate::regular_at(file) {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
+            // Beside a forwarded socket anything may have that name.
+            Ok(None) => {}
+            Ok(Some(file)) => drop(file.take(MOST).read_to_end(&mut bytes)?),
+            Err(error) => return Err(error),
         }
+        Ok(Self::decode(&bytes))
     }
 
     fn decode(bytes: &[u8]) -> Self {

@@ -120,6 +120,7 @@ pub(crate) async fn provide_volumes(
         });
         let volumes = volumes.collect::<Result<Vec<_>, String>>()?;
         let sources = Sources::of(&node, &id, &all, &spec);
+        sources.list(&node, &id)?;
         let mut held = Vec::new();
         let provided = volumes.into_iter().map(|(mount, mut files, name)| {
             if let Some(source @ Source::Within(..)) = sources.find(mount)? {

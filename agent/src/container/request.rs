@@ -179,8 +179,7 @@ pub(crate) fn build(
     let mut mounts = network_files(node, wanted)?;
     mounts.extend(shared_memory(&place.namespaces.ipc)?);
     let built = mounts::build(node, id, &asked, &sources)?;
-    let listed = node.written.add(&sources.written(node, id));
-    listed.map_err(|error| format!("can't note the folders that it writes to: {error}"))?;
+    sources.list(node, id)?;
     mounts.extend(mounts::with_files(built, &place.files));
     for bind in &edits.mounts {
         let options: Vec<&str> = bind.options.iter().map(String::as_str).collect();

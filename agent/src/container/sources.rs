@@ -139,10 +139,20 @@ impl<'a> Sources<'a> {
             .collect()
     }
 
-    /// The folders in which it can leave links for others to meet. Its sources are there.
-    pub(super) fn written(&self, node: &Node, container: &str) -> Written {
+    /// Adds the folders in which it can leave links to the node's list, as far as they are there.
+    ///
+    /// # Errors
+    /// There is no room for that.
+    pub(super) fn list(&self, node: &Node, container: &str) -> Result<(), String> {
+        let listed = node.written.add(&self.written(node, container));
+        listed.map_err(|error| format!("can't note the folders that it writes to: {error}"))
+    }
+
+    fn written(&self, node: &Node, container: &str) -> Written {
         let mut written = Written::default();
-        for mount in self.all.iter().filter(|one| is_writable(one)) {
+        // An empty volume gets the image's links, also where it is only read.
+        let is_filled = |one: &Mount| one.r#type() == MountType::Volume && !one.no_copy;
+        for mount in self.all.iter().filter(|one| is_writable(one) || is_filled(one)) {
             let of_host = self.find(mount).ok().flatten();
             let mut parts = self.guarded_parts(mount);
             // It is kept from all that its root may not read.

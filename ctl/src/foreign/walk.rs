@@ -28,6 +28,8 @@ pub(super) trait Rules {
     fn is_foreign(&self, folder: &Path, identity: Identity) -> bool;
     /// Whether he is kept from it, though it is in such a folder.
     fn is_guarded(&self, path: &Path) -> bool;
+    /// Whether that is so of anything in it.
+    fn has_guarded_part(&self, folder: &Path) -> bool;
 }
 
 /// What is done at the path's end, and with what is missing.
@@ -146,12 +148,17 @@ pub(super) fn walk(path: &Path, how: How, rules: &dyn Rules) -> io::Result<Found
             break found;
         }
     };
-    let Some(floor) = walk.floor else { return Ok(found) };
-    let mut within =
-        found.real.ancestors().take_while(|path| path.starts_with(&walk.levels[floor].real));
-    match within.any(|path| rules.is_guarded(path)) {
-        true => Err(walk.refusal(floor)),
-        false => Ok(found),
+    // With a slash behind it a name is a folder's.
+    let is_file = found.stat().is_some_and(|found| kind(found) != FileType::Directory);
+    if is_file && path.as_os_str().as_bytes().ends_with(b"/") {
+        return Err(Errno::NOTDIR.into());
+    }
+    // Who is given a folder goes through all of it.
+    let is_kept =
+        |_: &usize| walk.is_in_guarded_part(&found.real) || rules.has_guarded_part(&found.real);
+    match walk.floor.filter(is_kept) {
+        Some(floor) => Err(walk.refusal(floor)),
+        None => Ok(found),
     }
 }
 
@@ -161,7 +168,9 @@ impl Walk<'_> {
         self.levels.clear();
         let mut next = Some(folder);
         while let Some(folder) = next {
-            let real = fs::read_link(held(&folder))?;
+            let real = fs::read_link(held(&folder));
+            let real =
+                real.map_err(|error| io::Error::other(format!("/proc is needed: {error}")))?;
             let level = self.level(folder, real)?;
             if self
                 .levels
@@ -174,6 +183,9 @@ impl Walk<'_> {
             self.levels.push(level);
         }
         self.levels.reverse();
+        // Another root is a container's, and so may be who has closed a folder on the way up.
+        self.levels[0].is_foreign |=
+            identity(&self.levels[0].found) != identity(&rustix::fs::stat("/")?);
         Ok(())
     }
 
@@ -236,7 +248,7 @@ impl Walk<'_> {
     }
 
     fn make(&self, name: &OsStr) -> io::Result<OwnedFd> {
-        if let Some(floor) = self.floor.filter(|floor| self.is_in_guarded_part(*floor)) {
+        if let Some(floor) = self.floor.filter(|_| self.is_in_guarded_part(&self.here().real)) {
             return Err(self.refusal(floor));
         }
         match mkdirat(&self.here().folder, name, Mode::from_raw_mode(0o777)) {
@@ -245,8 +257,8 @@ impl Walk<'_> {
         }
     }
 
-    fn is_in_guarded_part(&self, floor: usize) -> bool {
-        self.levels[floor..].iter().any(|level| self.rules.is_guarded(&level.real))
+    fn is_in_guarded_part(&self, path: &Path) -> bool {
+        path.ancestors().any(|path| self.rules.is_guarded(path))
     }
 
     fn follow(
@@ -295,9 +307,6 @@ impl Walk<'_> {
             };
         }
         self.begin(opened)?;
-        // Another root is a container's.
-        self.levels[0].is_foreign |=
-            identity(&self.levels[0].found) != identity(&rustix::fs::stat("/")?);
         Ok(None)
     }
 

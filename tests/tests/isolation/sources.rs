@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use serde_json::json;
 use shoal_tests::until;
@@ -348,4 +349,45 @@ fn what_is_covered_while_a_container_runs_is_so_for_a_copy_afterwards() {
     }
     lab.ctl(&["cp", &format!("{text}/backup/."), "a:/data"]);
     assert!(lab.flag_in(&fs::read_to_string(share.join("app/.env")).unwrap()).is_some());
+}
+
+#[test]
+fn no_file_that_nobody_has_named_is_a_containers_or_a_strangers() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["uploads"]);
+    fs::write(share.join("compose.yaml"), "services: {own: {image: a}}").unwrap();
+    let config = |folder: &Path| {
+        let mut ctl = Command::new(shoal_tests::binary("ctl"));
+        ctl.env("SHOAL_HOST", format!("unix://{}", lab.agent.socket().display()));
+        let done = ctl.current_dir(folder).args(["stack", "config"]).output().unwrap();
+        String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned()
+    };
+    let mount = ["-v", &format!("{text}/uploads:/uploads")];
+    lab.run(&mount, &["true"]);
+    assert!(config(&share.join("uploads")).contains("own:"));
+    lab.run(&mount, &["sh", "-c", "echo COMPOSE_FILE=.x >/uploads/.env"]);
+    assert!(config(&share.join("uploads")).contains("may be a container's"));
+
+    fs::set_permissions(&share, fs::Permissions::from_mode(0o1777)).unwrap();
+    for name in ["compose.override.yaml", ".env"] {
+        fs::write(share.join(name), "").unwrap();
+        chown(share.join(name), Some(4242), None).unwrap();
+        assert!(config(&share).contains("another user's"), "{name}");
+        fs::remove_file(share.join(name)).unwrap();
+    }
+}
+
+#[test]
+fn a_folder_that_an_image_has_filled_is_its_own_though_it_is_only_read() {
+    let Some(lab) = Lab::open() else { return };
+    let (_, text) = share(&lab, &["app"]);
+    let image = lab.image("filling", json!({}), |root| {
+        fs::create_dir(root.join("data")).unwrap();
+        symlink(lab.flag(), root.join("data/key")).unwrap();
+    });
+    let device = format!("device={text}/app");
+    lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
+    lab.agent.must(&["create", "-v", "made:/data:ro", &image, "true"]);
+    let refused = lab.ctl(&["secret", "create", "key", &format!("{text}/app/key")]);
+    assert!(refused.stderr.contains("a link leads out"), "{refused:?}");
 }

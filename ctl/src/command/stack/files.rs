@@ -12,7 +12,7 @@ use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
 use super::here::Here;
 use super::variables::{self, Variables};
 use super::written::{Written, project};
-use crate::foreign::Foreign;
+use crate::foreign::{Foreign, How, planted};
 use crate::output;
 
 /// Looked for, in this order, in this folder and those above it (compose specification, "Compose
@@ -146,6 +146,9 @@ impl Files {
             bail!("{} {rule}; fetch it, and name the copy", file.display());
         }
         let here = Here::find()?;
+        if self.is_usual() {
+            check_place(&here.folder)?;
+        }
         let own = variables::own(&here.folder);
         let env_files = match self.env_file.as_slice() {
             [] => here.meant(&variables::named_files(&own)),
@@ -200,6 +203,34 @@ impl Files {
     }
 }
 
+/// Files that nobody has named are taken from here and above: not where they may be a container's or a stranger's.
+fn check_place(here: &Path) -> anyhow::Result<()> {
+    let names = || USUAL.iter().chain(&OVERRIDES).chain(&[".env"]);
+    let mut seen: Vec<PathBuf> = Vec::new();
+    for folder in here.ancestors() {
+        if let Some(file) = USUAL.iter().map(|name| folder.join(name)).find(|file| file.exists()) {
+            let project = Foreign::of_project(Some(file.clone()));
+            let is_foreign = |own: &&PathBuf| {
+                project.find(own, How::KeepLink).map_or(true, |found| found.is_foreign)
+            };
+            if let Some(own) = seen.iter().find(is_foreign) {
+                let (own, file) = (own.display(), file.display());
+                bail!("{own} may be a container's; name the compose file with -f, such as {file}");
+            }
+        }
+        seen.extend(names().map(|name| folder.join(name)).filter(|file| file.exists()));
+    }
+    Ok(())
+}
+
+/// Nor is a stranger's taken from a folder such as /tmp.
+pub(super) fn check_owner(unnamed: &Path) -> io::Result<()> {
+    match Foreign::default().find(unnamed, How::KeepLink) {
+        Ok(found) if found.is_planted => Err(planted(&found.real)),
+        _ => Ok(()),
+    }
+}
+
 /// What is taken when no file is named.
 fn found(here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
     let said = |name: &str| environment.get(name).filter(|text| !text.is_empty());
@@ -212,6 +243,7 @@ fn found(here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
         let Some(file) = first(folder, &USUAL) else { continue };
         let short = |path: PathBuf| path.strip_prefix(here).map(Path::to_path_buf).unwrap_or(path);
         let files = [Some(file), first(folder, &OVERRIDES)];
+        files.iter().flatten().try_for_each(|file| check_owner(file))?;
         return Ok(files.into_iter().flatten().map(short).collect());
     }
     bail!("no compose file here or above; name one with -f FILE")

@@ -47,6 +47,9 @@ pub(super) fn below(
     if is_usual && is_on(NO_ENV_FILE, known.get(NO_ENV_FILE).map(String::as_str))? {
         return Ok(known);
     }
+    if is_usual {
+        files::check_owner(&usual[0])?;
+    }
     let files = if is_usual { usual.as_slice() } else { files };
     let mut read = Variables::new();
     for path in files {

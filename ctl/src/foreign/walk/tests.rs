@@ -16,6 +16,10 @@ impl Rules for Host {
     fn is_guarded(&self, path: &Path) -> bool {
         path == self.top.join("app/private")
     }
+
+    fn has_guarded_part(&self, folder: &Path) -> bool {
+        self.top.join("app/private").starts_with(folder)
+    }
 }
 
 impl Host {
@@ -111,6 +115,15 @@ fn a_folder_that_is_swapped_for_a_link_leads_nowhere_else() {
             assert_ne!(host.read("app/data/file").as_deref(), Some("other"));
         }
     });
+}
+
+#[test]
+fn no_link_gives_the_folder_around_a_guarded_part() {
+    let host = Host::new();
+    host.link("app/out", ".");
+    let find = |path: &str| walk(&host.top.join(path), How::Follow, &host);
+    assert!(leads_out(&find("app/out").unwrap_err()));
+    assert!(find("app").is_ok() && find("app/out/data").is_ok());
 }
 
 #[test]

@@ -21,7 +21,12 @@ pub(super) fn pack(
     let is_folder =
         source.as_os_str().as_encoded_bytes().ends_with(b"/") || source.file_name().is_none();
     let how = if follow || contents || is_folder { How::Follow } else { How::KeepLink };
-    let place = Foreign::default().find(source, how);
+    let find = |path: &Path| Foreign::default().find(path, how);
+    // A descriptor's own name is that of a link.
+    let place = find(source).and_then(|place| match place.is_descriptor {
+        true => find(&place.itself()?.canonicalize()?),
+        false => Ok(place),
+    });
     let place = place.with_context(|| format!("can't read {}", source.display()))?;
     let real = &place.real;
     // The target takes the first part's place. A link that is followed keeps its name; contents have none, but begin with
