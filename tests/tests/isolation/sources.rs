@@ -356,17 +356,24 @@ fn no_file_that_nobody_has_named_is_a_containers_or_a_strangers() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = share(&lab, &["uploads"]);
     fs::write(share.join("compose.yaml"), "services: {own: {image: a}}").unwrap();
-    let config = |folder: &Path| {
+    let config_of = |folder: &Path, named: &str| {
         let mut ctl = Command::new(shoal_tests::binary("ctl"));
+        ctl.env("COMPOSE_FILE", named);
         ctl.env("SHOAL_HOST", format!("unix://{}", lab.agent.socket().display()));
         let done = ctl.current_dir(folder).args(["stack", "config"]).output().unwrap();
         String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned()
     };
+    let config = |folder: &Path| config_of(folder, "");
     let mount = ["-v", &format!("{text}/uploads:/uploads")];
     lab.run(&mount, &["true"]);
     assert!(config(&share.join("uploads")).contains("own:"));
     lab.run(&mount, &["sh", "-c", "echo COMPOSE_FILE=.x >/uploads/.env"]);
     assert!(config(&share.join("uploads")).contains("may be a container's"));
+
+    let (usual, other) = (share.join("compose.yaml"), format!("{text}/prod.yml"));
+    fs::rename(&usual, &other).unwrap();
+    assert!(config_of(&share.join("uploads"), &other).contains("may be a container's"));
+    fs::rename(&other, &usual).unwrap();
 
     fs::set_permissions(&share, fs::Permissions::from_mode(0o1777)).unwrap();
     for name in ["compose.override.yaml", ".env"] {

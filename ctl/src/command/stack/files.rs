@@ -165,6 +165,10 @@ impl Files {
         };
         let folder = self.folder_of(&here, &files)?;
         let foreign = project(files.first().map_or(Path::new("-"), PathBuf::as_path));
+        // The shell may have named one elsewhere.
+        if self.is_usual() && env_files.is_empty() {
+            check_own(&asked.join(".env"), &foreign)?;
+        }
         // The file may be in another folder, whose .env says what is left to say.
         if folder != asked && env_files.is_empty() {
             environment = variables::below(environment, &[], &folder, &foreign, &mut told)?;
@@ -209,16 +213,18 @@ fn check_place(here: &Path) -> anyhow::Result<()> {
     let mut seen: Vec<PathBuf> = Vec::new();
     for folder in here.ancestors() {
         if let Some(file) = USUAL.iter().map(|name| folder.join(name)).find(|file| file.exists()) {
-            let project = Foreign::of_project(Some(file.clone()));
-            let is_foreign = |own: &&PathBuf| {
-                project.find(own, How::KeepLink).map_or(true, |found| found.is_foreign)
-            };
-            if let Some(own) = seen.iter().find(is_foreign) {
-                let (own, file) = (own.display(), file.display());
-                bail!("{own} may be a container's; name the compose file with -f, such as {file}");
-            }
+            let project = Foreign::of_project(Some(file));
+            seen.iter().try_for_each(|own| check_own(own, &project))?;
         }
         seen.extend(names().map(|name| folder.join(name)).filter(|file| file.exists()));
+    }
+    Ok(())
+}
+
+fn check_own(unnamed: &Path, project: &Foreign) -> anyhow::Result<()> {
+    let is_foreign = || project.find(unnamed, How::KeepLink).map_or(true, |found| found.is_foreign);
+    if unnamed.exists() && is_foreign() {
+        bail!("{} may be a container's; name the compose file with -f", unnamed.display());
     }
     Ok(())
 }
