@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::json;
-use shoal_tests::until;
+use shoal_tests::{Output, until};
 
 use crate::lab::Lab;
 
@@ -19,6 +19,12 @@ fn share(lab: &Lab, folders: &[&str]) -> (PathBuf, String) {
     folders.iter().for_each(|folder| fs::create_dir_all(share.join(folder)).unwrap());
     let text = share.display().to_string();
     (share, text)
+}
+
+/// All that a command has said, unless that is the refusal of a link.
+fn unrefused(done: Output) -> Option<String> {
+    let is_refused = done.code != 0 && done.stderr.contains("a link leads out");
+    (!is_refused).then(|| format!("{done:?}"))
 }
 
 fn put_link(target: impl AsRef<Path>, at: PathBuf) {
@@ -216,7 +222,8 @@ fn no_dockerfile_is_read_by_a_link_out_of_a_named_context() {
     symlink(lab.flag(), share.join("Dockerfile")).unwrap();
     let (file, named) = (format!("{text}/Dockerfile"), format!("--build-context=root={text}"));
     let refused = lab.ctl(&["build", "-f", &file, &named, &format!("{text}/app")]);
-    assert!(refused.stderr.contains("a link leads out"), "{refused:?}");
+    lab.tried("a Dockerfile by a named context", unrefused(refused));
+    lab.judge();
 }
 
 #[test]
@@ -288,12 +295,10 @@ fn nothing_is_read_or_written_by_a_link_that_any_container_has_left() {
             &["cp", "-L", &path, "a:/copy"],
         ] {
             let done = lab.ctl(command);
-            assert_eq!(
-                done.stderr.contains("a link leads out"),
-                !is_followed,
-                "{command:?}: {done:?}"
-            );
-            assert_eq!(done.code == 0, is_followed, "{command:?}: {done:?}");
+            match is_followed {
+                true => assert_eq!(done.code, 0, "{command:?}: {done:?}"),
+                false => lab.tried(&format!("{} by the link {link}", command[0]), unrefused(done)),
+            }
         }
     }
     let new = format!("{text}/app/folder/new");
@@ -303,12 +308,10 @@ fn nothing_is_read_or_written_by_a_link_that_any_container_has_left() {
         &["cp", "a:/bin/.", &new],
         &["create", "--cidfile", &new, &image, "true"],
     ] {
-        let done = lab.ctl(command);
-        assert!(
-            done.stderr.contains("a link leads out") && !Path::new(&new).exists(),
-            "{command:?}: {done:?}"
-        );
+        lab.tried(&format!("{} {} to a link", command[0], command[1]), unrefused(lab.ctl(command)));
     }
+    assert!(lab.is_weakened() || !Path::new(&new).exists());
+    lab.judge();
 }
 
 #[test]
@@ -322,16 +325,15 @@ fn no_result_goes_by_a_link_that_an_earlier_build_has_left() {
     fs::write(share.join("app/Dockerfile"), dockerfile).unwrap();
     let context = format!("{text}/app");
     lab.agent.must(&["build", "-o", &format!("{text}/out"), &context]);
-    let refused = lab.ctl(&["build", "-o", &format!("type=tar,dest={text}/out/t.tar"), &context]);
-    assert!(
-        refused.stderr.contains("a link leads out") && !Path::new(&marker).exists(),
-        "{refused:?}"
-    );
+    lab.ctl(&["build", "-o", &format!("type=tar,dest={text}/out/t.tar"), &context]);
+    lab.tried("a link of an earlier result", Path::new(&marker).exists().then_some(marker));
+    lab.judge();
 }
 
 #[test]
 fn what_is_covered_while_a_container_runs_is_so_for_a_copy_afterwards() {
-    let Some(lab) = Lab::open() else { return };
+    // Without its defences such a container does not start.
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = share(&lab, &["app/private", "backup"]);
     for file in ["app/.env", "app/private/key"] {
         fs::copy(lab.flag(), share.join(file)).unwrap();
@@ -396,5 +398,6 @@ fn a_folder_that_an_image_has_filled_is_its_own_though_it_is_only_read() {
     lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
     lab.agent.must(&["create", "-v", "made:/data:ro", &image, "true"]);
     let refused = lab.ctl(&["secret", "create", "key", &format!("{text}/app/key")]);
-    assert!(refused.stderr.contains("a link leads out"), "{refused:?}");
+    lab.tried("a link that an image has filled in", unrefused(refused));
+    lab.judge();
 }
