@@ -5,7 +5,7 @@
 mod walk;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -19,6 +19,9 @@ use walk::{Identity, Rules};
 
 /// That of the socket which is used where none is named.
 const USUAL_RUN_DIR: &str = "/run/shoal";
+
+/// Bytes of the largest text: whoever writes it says how long it is.
+const MOST_TEXT: u64 = 10 << 20;
 
 static RUN_DIR: OnceLock<PathBuf> = OnceLock::new();
 
@@ -87,9 +90,13 @@ impl Foreign {
     /// All of such a file.
     ///
     /// # Errors
-    /// As [`Self::file`], or it is no UTF-8.
+    /// As [`Self::file`], or it is no UTF-8, or too large.
     pub(crate) fn text(&self, path: impl AsRef<Path>) -> io::Result<String> {
-        io::read_to_string(self.file(path)?)
+        let text = io::read_to_string(self.file(path)?.take(MOST_TEXT + 1))?;
+        match text.len() as u64 > MOST_TEXT {
+            true => Err(io::Error::other(format!("it has more than {} MiB", MOST_TEXT >> 20))),
+            false => Ok(text),
+        }
     }
 
     /// # Errors
@@ -160,4 +167,15 @@ pub(crate) fn is_in_volume(path: &Path) -> bool {
 fn is_volume(folder: &Path) -> bool {
     folder.ends_with("_data")
         && folder.ancestors().nth(2).is_some_and(|all| all.ends_with("volumes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_without_an_end_is_refused() {
+        let error = Foreign::default().text("/dev/zero").unwrap_err();
+        assert_eq!(error.to_string(), "it has more than 10 MiB");
+    }
 }

@@ -167,7 +167,7 @@ impl Files {
         let foreign = project(files.first().map_or(Path::new("-"), PathBuf::as_path));
         // The shell may have named one elsewhere.
         if self.is_usual() && env_files.is_empty() {
-            check_own(&asked.join(".env"), &foreign)?;
+            refuse_containers(&asked.join(".env"), &foreign)?;
         }
         // The file may be in another folder, whose .env says what is left to say.
         if folder != asked && env_files.is_empty() {
@@ -214,14 +214,15 @@ fn check_place(here: &Path) -> anyhow::Result<()> {
     for folder in here.ancestors() {
         if let Some(file) = USUAL.iter().map(|name| folder.join(name)).find(|file| file.exists()) {
             let project = Foreign::of_project(Some(file));
-            seen.iter().try_for_each(|own| check_own(own, &project))?;
+            seen.iter().try_for_each(|own| refuse_containers(own, &project))?;
         }
         seen.extend(names().map(|name| folder.join(name)).filter(|file| file.exists()));
     }
     Ok(())
 }
 
-fn check_own(unnamed: &Path, project: &Foreign) -> anyhow::Result<()> {
+/// A file that a container may have written is none of that project's.
+fn refuse_containers(unnamed: &Path, project: &Foreign) -> anyhow::Result<()> {
     let is_foreign = || project.find(unnamed, How::KeepLink).map_or(true, |found| found.is_foreign);
     if unnamed.exists() && is_foreign() {
         bail!("{} may be a container's; name the compose file with -f", unnamed.display());
@@ -230,7 +231,7 @@ fn check_own(unnamed: &Path, project: &Foreign) -> anyhow::Result<()> {
 }
 
 /// Nor is a stranger's taken from a folder such as /tmp.
-pub(super) fn check_owner(unnamed: &Path) -> io::Result<()> {
+pub(super) fn refuse_strangers(unnamed: &Path) -> io::Result<()> {
     match Foreign::default().find(unnamed, How::KeepLink) {
         Ok(found) if found.is_planted => Err(planted(&found.real)),
         _ => Ok(()),
@@ -249,7 +250,7 @@ fn found(here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
         let Some(file) = first(folder, &USUAL) else { continue };
         let short = |path: PathBuf| path.strip_prefix(here).map(Path::to_path_buf).unwrap_or(path);
         let files = [Some(file), first(folder, &OVERRIDES)];
-        files.iter().flatten().try_for_each(|file| check_owner(file))?;
+        files.iter().flatten().try_for_each(|file| refuse_strangers(file))?;
         return Ok(files.into_iter().flatten().map(short).collect());
     }
     bail!("no compose file here or above; name one with -f FILE")

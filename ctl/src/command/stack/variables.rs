@@ -48,7 +48,7 @@ pub(super) fn below(
         return Ok(known);
     }
     if is_usual {
-        files::check_owner(&usual[0])?;
+        files::refuse_strangers(&usual[0])?;
     }
     let files = if is_usual { usual.as_slice() } else { files };
     let mut read = Variables::new();
