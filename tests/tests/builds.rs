@@ -549,3 +549,29 @@ fn what_a_command_has_only_mounted_is_in_no_cache_image() {
         assert_eq!(layers, "1\n");
     }
 }
+
+#[test]
+fn a_command_that_mounts_the_context_comes_from_a_cache_image_whenever_the_files_were_written() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let shop = Shop::new();
+    let mut registry = Registry::new();
+    registry.serve(&shop.agent.host);
+    let cache = vec![format!("{}/cache", registry.address())];
+    let dockerfile =
+        "FROM busybox\nRUN --mount=target=/src cat /proc/sys/kernel/random/uuid >/made\n";
+    let made = |text: &str, days: u64, spec: BuildSpec| {
+        shop.write("source", text);
+        let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(days * 86_400);
+        fs::File::open(shop.context().join("source")).unwrap().set_modified(time).unwrap();
+        shop.agent.must(&["build", "prune", "-af"]);
+        shop.build_as(spec).must();
+        shop.run(&["cat", "/made"])
+    };
+    let first = made("one", 1, BuildSpec { cache_to: cache.clone(), ..spec(dockerfile) });
+    let from = || BuildSpec { cache_from: cache.clone(), ..spec(dockerfile) };
+    assert_eq!(made("one", 2, from()), first);
+    assert_ne!(made("two", 1, from()), first);
+}

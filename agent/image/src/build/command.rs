@@ -13,9 +13,8 @@ use super::apart::{Own, exposure};
 use super::arguments;
 use super::copy;
 use super::error::{BuildError, CopyError, at};
-use super::exchange::MOUNTED;
 use super::files::{Files, Layer};
-use super::lay::Done;
+use super::lay::{Done, Mason};
 use super::put::Put;
 use super::report::Step;
 use super::run::{Command, CommandMount, Keep, MountSource, NetworkMode, Written};
@@ -89,9 +88,9 @@ async fn key(about: Digest, image: Files, inputs: Vec<Files>) -> Result<Vec<Dige
     for files in std::iter::once(image).chain(inputs) {
         // No digest has spaces or lines.
         hasher.update(b"\n");
-        for layer in files.diff_ids().await? {
+        for part in files.key().await? {
             hasher.update(b" ");
-            hasher.update(layer.as_str().as_bytes());
+            hasher.update(part.as_str().as_bytes());
         }
     }
     Ok(vec![hasher.finish()])
@@ -344,17 +343,20 @@ impl Work<'_> {
         let mut put = Put::all(context, self.solver.now);
         put.parents = true;
         put.sources[0].path.clone_from(&source);
-        let description = format!("{MOUNTED}{source}");
-        let mason = self.mason(Vec::new(), &description);
+        let description = format!("mounted from the context: {source}");
+        // It goes to no cache image: people mount what is to be in no image. And none has a say in it: what the command
+        // makes of it is kept for all builds, as made of the context's files.
+        let (told, imported) = (Arc::default(), Arc::default());
+        let mason = Mason { told, imported, ..self.mason(Vec::new(), &description) };
         let _turn = self.solver.turns.acquire().await;
         let laid = self.solver.store.spawn(move |_| mason.put(&put)).await;
         let (done, mason) = laid.map_err(|_| BuildError::Stopped)?.map_err(at(place))?;
-        if let Some(layer) = done.layer.clone().filter(|_| !done.is_kept) {
-            let (about, keys) = (mason.about, mason.keys);
+        let Mason { about, keys, told, .. } = mason;
+        let files = Files::of_context(done.layer.clone(), keys.last().cloned());
+        if let Some(layer) = done.layer.filter(|_| !done.is_kept) {
             let keys = async move { Ok(keys) };
-            self.remember_as(description, about, Some(layer), done.created, keys);
+            self.remember_as(description, told, about, Some(layer), done.created, keys);
         }
-        let files = done.layer.map_or_else(Files::default, |layer| Files::default().with(layer));
         Ok((files, source.trim_matches('/').to_owned()))
     }
 

@@ -186,13 +186,9 @@ impl Exchange {
     }
 }
 
-/// What the description of a step begins with that lays out a part of a context for a command to mount.
-pub(super) const MOUNTED: &str = "mounted from the context: ";
-
-/// In an order that does not depend on which stage was first. What was only mounted is no result: people mount what is to be in no image.
+/// In an order that does not depend on which stage was first.
 fn all(told: &Steps) -> Vec<Told> {
     let mut all = told.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    all.retain(|step| !step.made.description.starts_with(MOUNTED));
     all.sort_by(|a, b| a.keys.cmp(&b.keys));
     all.dedup_by(|a, b| a.keys == b.keys);
     all

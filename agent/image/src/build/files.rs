@@ -18,6 +18,8 @@ use crate::store::{Inner, Lease};
 pub(super) struct Files {
     /// The lowest first.
     layers: Vec<Arc<Layer>>,
+    /// Of a part of a context: the key of what is in it, for which the files' times don't count.
+    contents: Option<Digest>,
 }
 
 /// A layer that is here for as long as this is.
@@ -85,11 +87,16 @@ impl Known {
             Entry::Occupied(own) => Some(Arc::clone(own.get())),
             Entry::Vacant(own) => Some(Arc::clone(own.insert(Layer::known(store, diff_id)?))),
         };
-        Some(Files { layers: diff_ids.iter().map(layer).collect::<Option<_>>()? })
+        Some(Files { layers: diff_ids.iter().map(layer).collect::<Option<_>>()?, contents: None })
     }
 }
 
 impl Files {
+    /// A part of a context, in a layer that this node has made for the key `contents`.
+    pub(super) fn of_context(layer: Option<Arc<Layer>>, contents: Option<Digest>) -> Self {
+        Self { layers: layer.into_iter().collect(), contents }
+    }
+
     /// Whether no image can have one more layer.
     pub(super) fn is_full(&self) -> bool {
         self.layers.len() >= MAX_LAYERS
@@ -98,7 +105,7 @@ impl Files {
     pub(super) fn with(&self, layer: Arc<Layer>) -> Self {
         let mut layers = self.layers.clone();
         layers.push(layer);
-        Self { layers }
+        Self { layers, contents: None }
     }
 
     /// What the store knows them by.
@@ -106,9 +113,17 @@ impl Files {
         self.layers.iter().map(|layer| layer.name.clone()).collect()
     }
 
-    /// Whether all digests are known, so that nobody has to wait for them.
+    /// Whether nobody has to wait for [`Self::key`].
     pub(super) fn is_settled(&self) -> bool {
-        self.layers.iter().all(|layer| layer.settled.borrow().is_some())
+        self.contents.is_some() || self.layers.iter().all(|layer| layer.settled.borrow().is_some())
+    }
+
+    /// What the cache knows them by; waits for it.
+    pub(super) async fn key(&self) -> Result<Vec<Digest>, ImageError> {
+        match &self.contents {
+            Some(contents) => Ok(vec![contents.clone()]),
+            None => self.diff_ids().await,
+        }
     }
 
     /// The digests; waits for them.

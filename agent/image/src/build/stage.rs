@@ -15,7 +15,7 @@ use super::chmod::Chmod;
 use super::context::Opened;
 use super::early::Coming;
 use super::error::{BuildError, CopyError, at};
-use super::exchange::Told;
+use super::exchange::{Steps, Told};
 use super::fetch;
 use super::files::{Files, Layer};
 use super::git::{self, Repository};
@@ -493,19 +493,21 @@ impl<'a> Work<'a> {
         created: SystemTime,
         keys: impl Future<Output = Result<Vec<Digest>, ImageError>> + Send + 'static,
     ) {
-        self.remember_as(instruction.original.clone(), about, layer, created, keys);
+        let told = Arc::clone(&self.solver.told);
+        self.remember_as(instruction.original.clone(), told, about, layer, created, keys);
     }
 
-    /// The same for what no instruction says by itself.
+    /// The same for what no instruction says by itself. It is added to `told`.
     pub(super) fn remember_as(
         &self,
         description: String,
+        told: Steps,
         about: Digest,
         layer: Option<Arc<Layer>>,
         created: SystemTime,
         keys: impl Future<Output = Result<Vec<Digest>, ImageError>> + Send + 'static,
     ) {
-        let (store, told) = (Arc::clone(&self.solver.store), Arc::clone(&self.solver.told));
+        let store = Arc::clone(&self.solver.store);
         let work = async move {
             let layer = match layer {
                 Some(layer) => Some(layer.diff_id().await?),
