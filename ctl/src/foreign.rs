@@ -92,11 +92,7 @@ impl Foreign {
     /// # Errors
     /// As [`Self::file`], or it is no UTF-8, or too large.
     pub(crate) fn text(&self, path: impl AsRef<Path>) -> io::Result<String> {
-        let text = io::read_to_string(self.file(path)?.take(MOST_TEXT + 1))?;
-        match text.len() as u64 > MOST_TEXT {
-            true => Err(io::Error::other(format!("it has more than {} MiB", MOST_TEXT >> 20))),
-            false => Ok(text),
-        }
+        io::read_to_string(read_text(self.file(path)?)?.as_slice())
     }
 
     /// # Errors
@@ -104,6 +100,19 @@ impl Foreign {
     pub(crate) fn folder(&self, path: &Path) -> io::Result<Folder> {
         Folder::at(&self.find(path, How::Follow)?.itself()?)
     }
+}
+
+/// All that it has; none where that is more than `most` bytes. It may be no regular file, and have no end.
+pub(crate) fn read_all(file: impl Read, most: u64) -> io::Result<Option<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    file.take(most + 1).read_to_end(&mut bytes)?;
+    Ok(Some(bytes).filter(|bytes| bytes.len() as u64 <= most))
+}
+
+/// The same for a text, in whatever encoding; one that is too large is an error.
+pub(crate) fn read_text(file: impl Read) -> io::Result<Vec<u8>> {
+    let too_large = || io::Error::other(format!("it has more than {} MiB", MOST_TEXT >> 20));
+    read_all(file, MOST_TEXT)?.ok_or_else(too_large)
 }
 
 /// Read anew each time: a container may have begun since.

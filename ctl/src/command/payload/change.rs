@@ -1,6 +1,6 @@
 //! Making, changing and removing secrets and configs.
 
-use std::io::{self, Read};
+use std::io;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 use crate::client::Client;
 use crate::command::container::options::pairs;
 use crate::command::outcome::Outcome;
-use crate::foreign::Foreign;
+use crate::foreign::{Foreign, read_all};
 use crate::output;
 
 /// A new one.
@@ -124,19 +124,13 @@ pub(crate) async fn remove(
 /// All of a file that is not too large; of another no more than it takes to know.
 fn read(kind: PayloadKind, file: &str) -> anyhow::Result<Vec<u8>> {
     let limit = limit(kind);
-    let mut data = Vec::new();
     let read = match file {
-        "-" => io::stdin().lock().take(limit + 1).read_to_end(&mut data),
-        path => Foreign::default()
-            .file(path)
-            .and_then(|open| open.take(limit + 1).read_to_end(&mut data)),
+        "-" => read_all(io::stdin().lock(), limit),
+        path => Foreign::default().file(path).and_then(|open| read_all(open, limit)),
     };
     let shown = if file == "-" { "standard input" } else { file };
-    read.with_context(|| format!("can't read the {kind} in {shown}"))?;
-    if data.len() as u64 > limit {
-        bail!("{shown} is too large: a {kind} has {limit} bytes at the most");
-    }
-    Ok(data)
+    let data = read.with_context(|| format!("can't read the {kind} in {shown}"))?;
+    data.with_context(|| format!("{shown} is too large: a {kind} has {limit} bytes at the most"))
 }
 
 #[cfg(test)]

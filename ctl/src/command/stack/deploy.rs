@@ -1,7 +1,7 @@
 //! `ctl stack deploy`.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use super::written::Written;
 use crate::client::Client;
 use crate::command::confirm::confirm;
 use crate::follow::{Patience, awaited, follow};
+use crate::foreign::read_all;
 use crate::login::SentAlong;
 use crate::output;
 use crate::pin::{Pinned, Resolve, pin};
@@ -173,12 +174,8 @@ fn content(path: &str, limit: usize, written: &Written) -> Result<Vec<u8>, Strin
     if file.metadata().map_err(failed)?.is_dir() {
         return Err(format!("{path} is a folder; want a file"));
     }
-    let mut data = Vec::new();
-    // It may be no regular file, and have no end.
-    file.take(limit as u64 + 1).read_to_end(&mut data).map_err(failed)?;
-    if data.len() > limit {
-        return Err(format!("{path} is too large; {limit} bytes are the most"));
-    }
+    let data = read_all(file, limit as u64).map_err(failed)?;
+    let data = data.ok_or_else(|| format!("{path} is too large; {limit} bytes are the most"))?;
     if data.is_empty() {
         return Err(format!(
             "{path} is empty, as no secret or config of a cluster can be; mount it as a file"

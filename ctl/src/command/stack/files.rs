@@ -2,7 +2,7 @@
 //! Compose finds them, by the same options and variables.
 
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
@@ -12,7 +12,7 @@ use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
 use super::here::Here;
 use super::variables::{self, Variables};
 use super::written::{Written, project};
-use crate::foreign::{Foreign, How, planted};
+use crate::foreign::{Foreign, How, planted, read_text};
 use crate::output;
 
 /// Looked for, in this order, in this folder and those above it (compose specification, "Compose
@@ -27,9 +27,6 @@ const OVERRIDES: [&str; 4] = [
     "docker-compose.override.yml",
     "docker-compose.override.yaml",
 ];
-
-/// Bytes of the largest file that is read.
-const MOST: u64 = 10 << 20;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Files {
@@ -269,7 +266,9 @@ fn first(folder: &Path, names: &[&str]) -> Option<PathBuf> {
 
 fn source(path: &Path, foreign: &Foreign) -> anyhow::Result<SourceFile> {
     let text = match path == Path::new("-") {
-        true => limited(io::stdin().lock()).context("can't read standard input")?,
+        true => {
+            read_text(io::stdin().lock()).and_then(decoded).context("can't read standard input")?
+        }
         false => text(&path.to_string_lossy(), foreign)
             .with_context(|| format!("can't read the compose file {}", path.display()))?,
     };
@@ -282,17 +281,7 @@ pub(super) fn text(path: &str, foreign: &Foreign) -> io::Result<String> {
     if file.metadata()?.is_dir() {
         return Err(ErrorKind::IsADirectory.into());
     }
-    limited(file)
-}
-
-/// It may be no regular file, and have no end.
-fn limited(file: impl Read) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    file.take(MOST + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MOST {
-        return Err(io::Error::other(format!("it has more than {} MiB", MOST >> 20)));
-    }
-    decoded(bytes)
+    decoded(read_text(file)?)
 }
 
 /// UTF-8, or UTF-16 as PowerShell's `>` writes it, which a byte order mark begins (RFC 2781, section 3.2).

@@ -1,0 +1,230 @@
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+
+use tar::EntryType;
+
+use super::*;
+
+fn archive(entries: &[(&str, EntryType, u32, &str)]) -> Vec<u8> {
+    let mut builder = tar::Builder::new(Vec::new());
+    for (path, kind, mode, text) in entries {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(*kind);
+        header.set_mode(*mode);
+        header.set_size(0);
+        // As they are: the builder refuses some names.
+        header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
+        let data = match kind {
+            EntryType::Link | EntryType::Symlink => {
+                header.set_link_name_literal(text).unwrap();
+                &b""[..]
+            }
+            _ => text.as_bytes(),
+        };
+        header.set_size(data.len() as u64);
+        header.set_cksum();
+        builder.append(&header, data).unwrap();
+    }
+    builder.into_inner().unwrap()
+}
+
+fn unpack(path: &str, target: &Path, archive: &[u8]) -> anyhow::Result<LeftOut> {
+    Unpack::new(path, target, false, false, &Foreign::default())?.unpack(archive)
+}
+
+#[test]
+fn folders_keep_their_times() {
+    let target = tempfile::tempdir().unwrap();
+    let folder = |path| (path, EntryType::Directory, 0o755, "");
+    let file = ("app/a/file", EntryType::Regular, 0o644, "text");
+    let entries = [folder("app"), folder("app/a"), file, folder("app/b")];
+    unpack("/app", target.path(), &archive(&entries)).unwrap();
+    for path in ["app", "app/a", "app/b"] {
+        assert_eq!(fs::metadata(target.path().join(path)).unwrap().mtime(), 0, "{path}");
+    }
+}
+
+#[test]
+fn an_archive_makes_only_what_was_asked_for() {
+    const FILE: EntryType = EntryType::Regular;
+    let home = tempfile::tempdir().unwrap();
+    let target = home.path().join("target");
+    fs::create_dir(&target).unwrap();
+    fs::write(target.join(".profile"), "own").unwrap();
+    fs::write(home.path().join("outside"), "own").unwrap();
+    let first = ("app", EntryType::Directory, 0o755, "");
+    for (path, entry) in [
+        ("/app", (".profile", FILE, 0o644, "evil")),
+        ("/app", ("app/../.profile", FILE, 0o644, "evil")),
+        ("/app", ("../outside", FILE, 0o644, "evil")),
+        ("/app", ("/outside", FILE, 0o644, "evil")),
+        ("/app", ("app/link", EntryType::Link, 0o644, ".profile")),
+        ("/app/.", ("../outside", FILE, 0o644, "evil")),
+        ("/app/.", ("link", EntryType::Link, 0o644, ".profile")),
+    ] {
+        let refused = unpack(path, &target, &archive(&[first, entry]));
+        let refused = refused.expect_err(entry.0).to_string();
+        assert!(refused.contains("the archive has"), "{refused}");
+    }
+    let out = home.path().display().to_string();
+    let by_link = [first, ("app/out", EntryType::Symlink, 0o777, &out)];
+    let through = [&by_link[..], &[("app/out/outside", FILE, 0o644, "evil")]].concat();
+    assert!(unpack("/app", &target, &archive(&through)).is_err());
+    // In the place of a link, not where that leads.
+    let instead = [&by_link[..], &[("app/out", FILE, 0o644, "new")]].concat();
+    unpack("/app", &target, &archive(&instead)).unwrap();
+    assert_eq!(fs::read_to_string(target.join("app/out")).unwrap(), "new");
+    for own in [target.join(".profile"), home.path().join("outside")] {
+        assert_eq!(fs::read_to_string(own).unwrap(), "own");
+    }
+}
+
+#[test]
+fn a_folder_that_is_swapped_for_a_link_gets_nothing_outside() {
+    let home = tempfile::tempdir().unwrap();
+    let outside = home.path().join("outside");
+    fs::create_dir(&outside).unwrap();
+    fs::create_dir(home.path().join("target")).unwrap();
+    let (app, link) = (home.path().join("target/app"), home.path().join("link"));
+    fs::create_dir(&app).unwrap();
+    std::os::unix::fs::symlink(&outside, &link).unwrap();
+    let names: Vec<String> = (0..300).map(|number| format!("app/{number}")).collect();
+    let files = names.iter().map(|name| (name.as_str(), EntryType::Regular, 0o644, "x"));
+    let archive = archive(&files.collect::<Vec<_>>());
+    let is_over = std::sync::atomic::AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            use rustix::fs::{CWD, RenameFlags, renameat_with};
+            while !is_over.load(std::sync::atomic::Ordering::Relaxed) {
+                renameat_with(CWD, &app, CWD, &link, RenameFlags::EXCHANGE).unwrap();
+            }
+        });
+        for _ in 0..50 {
+            // It ends where it meets the link.
+            let _ = unpack("/app", &home.path().join("target"), &archive);
+        }
+        is_over.store(true, std::sync::atomic::Ordering::Relaxed);
+    });
+    assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
+}
+
+#[test]
+fn what_was_there_stays_until_a_file_is_whole() {
+    let home = tempfile::tempdir().unwrap();
+    let (own, link) = (home.path().join("own"), home.path().join("link"));
+    fs::write(&own, "old").unwrap();
+    std::os::unix::fs::symlink("own", &link).unwrap();
+    let whole = archive(&[("app", EntryType::Regular, 0o644, "a new one")]);
+    unpack("/app", &own, &whole[..516]).unwrap_err();
+    assert_eq!(fs::read_to_string(&own).unwrap(), "old");
+    unpack("/app", &link, &whole).unwrap();
+    assert_eq!(fs::read_to_string(&own).unwrap(), "a new one");
+    assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 2);
+    unpack("/app", Path::new("/dev/null"), &whole).unwrap();
+    let folder = archive(&[("app", EntryType::Directory, 0o755, "")]);
+    assert!(unpack("/app", Path::new("/dev/null"), &folder).is_err());
+    assert!(!fs::metadata("/dev/null").unwrap().is_file());
+}
+
+#[test]
+fn what_is_to_be_kept_keeps_its_owner() {
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut builder = tar::Builder::new(Vec::new());
+    let kinds = [EntryType::Directory, EntryType::Fifo, EntryType::Regular, EntryType::Symlink];
+    for (kind, path) in kinds.into_iter().zip(["app", "app/pipe", "app/file", "app/link"]) {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(kind);
+        header.set_mode(0o644);
+        header.set_size(0);
+        header.set_uid(7);
+        header.set_gid(8);
+        header.set_link_name("file").unwrap();
+        builder.append_data(&mut header, path, io::empty()).unwrap();
+    }
+    let archive = builder.into_inner().unwrap();
+    Unpack::new("/app", home.path(), true, true, &Foreign::default())
+        .unwrap()
+        .unpack(&archive[..])
+        .unwrap();
+    for path in ["app", "app/pipe", "app/file", "app/link"] {
+        let found = fs::symlink_metadata(home.path().join(path)).unwrap();
+        let owner = (found.uid(), found.gid());
+        assert_eq!(owner, (7, 8), "{path}");
+    }
+}
+
+#[test]
+fn a_folder_that_was_there_keeps_its_rights() {
+    let home = tempfile::tempdir().unwrap();
+    let mode = |name| fs::metadata(home.path().join(name)).unwrap().permissions().mode() & 0o777;
+    fs::DirBuilder::new().mode(0o700).create(home.path().join("app")).unwrap();
+    let entries = ["app", "app/new"].map(|name| (name, EntryType::Directory, 0o777, ""));
+    unpack("/app", home.path(), &archive(&entries)).unwrap();
+    assert_eq!(["app", "app/new"].map(mode), [0o700, 0o777]);
+    for target in ["app", "made"] {
+        let root = archive(&[(".", EntryType::Directory, 0o777, "")]);
+        unpack("/", &home.path().join(target), &root).unwrap();
+    }
+    assert_eq!(["app", "made"].map(mode), [0o700, 0o777]);
+}
+
+#[test]
+fn neither_a_link_nor_a_device_gets_the_name_that_the_next_copy_writes_to() {
+    let home = tempfile::tempdir().unwrap();
+    let target = home.path().join("backup");
+    for kind in [EntryType::Symlink, EntryType::Block, EntryType::Char] {
+        let archive = archive(&[("app", kind, 0o644, "x")]);
+        let refused = Unpack::new("/app", &target, false, true, &Foreign::default())
+            .unwrap()
+            .unpack(&archive[..]);
+        assert!(refused.unwrap_err().to_string().contains("in the container"));
+        assert!(target.symlink_metadata().is_err());
+    }
+}
+
+#[test]
+fn a_device_that_an_earlier_copy_has_left_takes_nothing() {
+    let home = tempfile::tempdir().unwrap();
+    let (device, kind) = (home.path().join("disk"), FileType::CharacterDevice);
+    if mknodat(rustix::fs::CWD, &device, kind, Mode::RWXU, makedev(1, 3)).is_ok() {
+        let file = archive(&[("app", EntryType::Regular, 0o644, "x")]);
+        let refused = unpack("/app", &device, &file).unwrap_err();
+        assert!(refused.to_string().contains("outside /dev"), "{refused}");
+    }
+}
+
+#[test]
+fn a_line_in_an_attribute_names_no_file() {
+    let home = tempfile::tempdir().unwrap();
+    let mut builder = tar::Builder::new(Vec::new());
+    builder.append_pax_extensions([("SCHILY.xattr.user.a", &b"\n12 path=etc\nx"[..])]).unwrap();
+    let mut header = tar::Header::new_gnu();
+    header.set_size(0);
+    builder.append_data(&mut header, "own", io::empty()).unwrap();
+    unpack("/.", home.path(), &builder.into_inner().unwrap()).unwrap();
+    assert!(home.path().join("own").exists() && !home.path().join("etc").exists());
+}
+
+#[test]
+fn what_gives_rights_is_left_out() {
+    let home = tempfile::tempdir().unwrap();
+    let entries = [
+        ("app", EntryType::Directory, 0o7755, ""),
+        ("app/su", EntryType::Regular, 0o6755, "#!"),
+        ("app/disk", EntryType::Block, 0o666, ""),
+        ("app/same", EntryType::Link, 0o666, "app/disk"),
+        ("app/pipe", EntryType::Fifo, 0o4644, ""),
+    ];
+    let left_out = unpack("/app", home.path(), &archive(&entries)).unwrap();
+    let devices = [home.path().join("app/disk")].into();
+    assert_eq!(left_out, LeftOut { devices, raising: 1 });
+    let mode = |name| fs::metadata(home.path().join(name)).unwrap().permissions().mode();
+    assert_eq!(
+        ["app", "app/su", "app/pipe"].map(mode).map(|mode| mode & 0o7777),
+        [0o755, 0o755, 0o644]
+    );
+    assert!(!home.path().join("app/disk").exists() && !home.path().join("app/same").exists());
+}
