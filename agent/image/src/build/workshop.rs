@@ -5,7 +5,7 @@
 
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, chown, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -75,8 +75,12 @@ impl Drop for Workshop {
 pub(crate) fn clear_all(links: &Path) {
     for entry in fs::read_dir(links).into_iter().flatten().flatten() {
         let link = entry.path();
-        if let Ok(path) = fs::read_link(&link) {
-            clear(&path, &link);
+        let Ok(path) = fs::read_link(&link) else { continue };
+        // A reboot may have taken it away, and anybody can have that name since.
+        let is_own = |found: fs::Metadata| found.uid() == rustix::process::geteuid().as_raw();
+        match fs::symlink_metadata(&path).is_ok_and(is_own) {
+            true => clear(&path, &link),
+            false => drop(fs::remove_file(link)),
         }
     }
 }
@@ -136,6 +140,18 @@ mod tests {
         clear_all(links.path());
         assert_eq!(git.wait().unwrap().signal(), Some(9));
         assert!(!folder.exists() && fs::read_dir(links.path()).unwrap().next().is_none());
+    }
+
+    #[test]
+    fn a_folder_of_somebody_else_with_the_same_name_is_left_alone() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let (links, others) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        chown(others.path(), Some(NOBODY), None).unwrap();
+        symlink(others.path(), links.path().join("link")).unwrap();
+        clear_all(links.path());
+        assert!(others.path().exists() && fs::read_dir(links.path()).unwrap().next().is_none());
     }
 
     #[test]

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nix::ifaddrs::getifaddrs;
@@ -166,9 +166,19 @@ fn is_own(address: IpAddr) -> bool {
     })
 }
 
-/// Is it this machine, or on its link?
+/// Where clouds tell a machine its keys, besides 169.254.169.254.
+const METADATA: [IpAddr; 5] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)), // Alibaba
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),   // Azure
+    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),     // Oracle
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)), // Amazon
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)), // Google
+];
+
+/// Is it this machine, on its link, or something that answers to it alone?
 fn is_near(address: IpAddr) -> bool {
     match address.to_canonical() {
+        address if METADATA.contains(&address) => true,
         IpAddr::V4(address) => {
             // All of 0.0.0.0/8 means "this host" (RFC 1122, 3.2.1.3).
             address.is_loopback() || address.is_link_local() || address.octets()[0] == 0
@@ -201,6 +211,8 @@ mod tests {
             "::1",
             "::",
             "fe80::1",
+            "fd00:ec2::254",
+            "::ffff:100.100.100.200",
             "::ffff:127.0.0.1",
         ] {
             assert!(is_near(address.parse().unwrap()), "{address}");

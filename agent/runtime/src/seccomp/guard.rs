@@ -11,9 +11,9 @@ use crate::sys::Filter;
 /// The lower half of the second argument, which is all that the kernel reads.
 const OFFSET_REQUEST: u32 = 24;
 
-/// `F_SETLEASE`: whoever opens the file waits then, for 45 s each time. Older kernels (6.1) grant that on the files of a
+/// `F_SETLEASE` and `F_SETDELEG`: whoever opens the file waits then, for 45 s each time. Older kernels (6.1) grant that on the files of a
 /// container's cgroups, by which it is killed, and on those of the namespaces that it shares with the host.
-const LEASES: [u32; 1] = [1024];
+const LEASES: [u32; 2] = [1024, 1040];
 
 /// What changes network interfaces, of linux/sockios.h. A socket that a server accepts is of its client's network namespace.
 /// Where a user namespace owns that, so does everybody outside who has the number of its maker (user_namespaces(7)), and a
@@ -55,6 +55,15 @@ const SUBVOLUMES: [u32; 9] = [
     0x5000_943f, // BTRFS_IOC_SNAP_DESTROY_V2
 ];
 
+/// What lets ext4 grow, of linux/ext4.h: with `SYS_RESOURCE` that is the host's, through any file on it, `/etc/hosts` for one.
+const GROWTH: [u32; 5] = [
+    0x4008_6607, // EXT4_IOC_GROUP_EXTEND
+    0x4004_6607, // the same of 32-bit programs
+    0x4028_6608, // EXT4_IOC_GROUP_ADD
+    0x4024_6608, // the same of 32-bit programs
+    0x4008_6610, // EXT4_IOC_RESIZE_FS
+];
+
 /// Calls that reach beyond the container's namespaces, and are as missing without `SYS_ADMIN`; they are young, and programs do
 /// without. The first takes descriptors of whoever listens at a socket (`SO_PEERPIDFD`); the others take a mount namespace's number.
 const UNBOUNDED: [&str; 3] = ["pidfd_getfd", "listmount", "statmount"];
@@ -63,8 +72,9 @@ const UNBOUNDED: [&str; 3] = ["pidfd_getfd", "listmount", "statmount"];
 pub(super) fn guard(abis: &[Abi], capabilities: CapabilitySet) -> Vec<Filter> {
     // With `SYS_ADMIN` it can make namespaces of its own.
     let administers = CapabilitySet::NET_ADMIN | CapabilitySet::SYS_ADMIN;
-    let rules: [(&str, &[u32], CapabilitySet); 4] = [
+    let rules: [(&str, &[u32], CapabilitySet); 5] = [
         ("ioctl", &SUBVOLUMES, CapabilitySet::SYS_ADMIN),
+        ("ioctl", &GROWTH, CapabilitySet::SYS_ADMIN),
         ("ioctl", &INTERFACES, administers),
         ("fcntl", &LEASES, CapabilitySet::LEASE),
         ("fcntl64", &LEASES, CapabilitySet::LEASE),

@@ -365,8 +365,20 @@ fn no_lease_is_taken_without_the_right_to() {
                 let call =
                     |command: i32| run(&program, *abi, number, [3, command as u64, 0, 0, 0, 0]);
                 assert_eq!((call(libc::F_SETLEASE), call(libc::F_SETLK)), (answer, ALLOW));
+                assert_eq!(call(1040), answer, "F_SETDELEG");
             }
         }
+    }
+}
+
+#[test]
+fn the_right_to_raise_limits_is_none_to_let_a_file_system_grow() {
+    const SYS_RESOURCE: u64 = 1 << 24;
+    const RESIZE_FS: u64 = 0x4008_6610;
+    let program = default_program(SYS_RESOURCE).unwrap().unwrap();
+    for abi in Abi::NATIVE.family() {
+        let answer = run(&program, *abi, abi.number("ioctl").unwrap(), [3, RESIZE_FS, 0, 0, 0, 0]);
+        assert_eq!(answer, errno(libc::EPERM));
     }
 }
 
