@@ -24,12 +24,15 @@ const PART: usize = 64 << 10;
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
 const STATUS: u16 = 3;
+const MARK: u16 = 8;
 const FILTER: u16 = 25;
 const TUPLE_IP: u16 = 1;
 const TUPLE_PROTOCOL: u16 = 2;
 const TUPLE_ZONE: u16 = 3;
 const IPV4_SOURCE: u16 = 1;
+const IPV4_DESTINATION: u16 = 2;
 const IPV6_SOURCE: u16 = 3;
+const IPV6_DESTINATION: u16 = 4;
 const PROTOCOL_NUMBER: u16 = 1;
 const SOURCE_PORT: u16 = 2;
 const DESTINATION_PORT: u16 = 3;
@@ -56,10 +59,16 @@ pub(crate) struct Flow {
     pub(crate) is_answered: bool,
     /// By a service's address or a published port.
     pub(crate) is_led: bool,
+    /// The port that its sender has asked for, and the one that answers.
+    pub(crate) ports: Option<(u16, u16)>,
+    /// The address that he has asked for.
+    pub(crate) asked: IpAddr,
     /// Its sender's port and the node's, where it has left under the node's address.
     pub(crate) left_by: Option<(u16, u16)>,
     /// It has come by another node, from an address that means something else here, or nothing.
     pub(crate) is_foreign: bool,
+    /// That of the node by which its replies go back, or somebody else's; mostly 0.
+    pub(crate) mark: u32,
 }
 
 /// What the kernel knows a flow by. For one that was led somewhere that is its way back: its client may begin the next from
@@ -183,8 +192,12 @@ fn find(body: &[u8], kind: u16) -> Option<&[u8]> {
 
 /// Who sends in that direction.
 fn source(tuple: &[u8]) -> Option<IpAddr> {
+    address(tuple, IPV4_SOURCE, IPV6_SOURCE)
+}
+
+fn address(tuple: &[u8], four: u16, six: u16) -> Option<IpAddr> {
     let addresses = find(tuple, TUPLE_IP)?;
-    match (find(addresses, IPV4_SOURCE), find(addresses, IPV6_SOURCE)) {
+    match (find(addresses, four), find(addresses, six)) {
         (Some(four), _) => Some(<[u8; 4]>::try_from(four).ok()?.into()),
         (None, six) => Some(<[u8; 16]>::try_from(six?).ok()?.into()),
     }
@@ -197,15 +210,18 @@ fn flow(body: &[u8]) -> Option<(Flow, Name<'_>)> {
     let port = |tuple, which| {
         Some(u16::from_be_bytes(find(find(tuple, TUPLE_PROTOCOL)?, which)?.try_into().ok()?))
     };
-    let ports = port(original, SOURCE_PORT).zip(port(reply, DESTINATION_PORT));
+    let senders = port(original, SOURCE_PORT).zip(port(reply, DESTINATION_PORT));
     let flow = Flow {
         from: source(original)?,
         to: source(reply)?,
         is_udp: protocol == [UDP],
         is_answered: status & ANSWERED != 0,
         is_led: status & LED_THERE != 0,
-        left_by: ports.filter(|_| status & MASQUERADED != 0),
+        ports: port(original, DESTINATION_PORT).zip(port(reply, SOURCE_PORT)),
+        asked: address(original, IPV4_DESTINATION, IPV6_DESTINATION)?,
+        left_by: senders.filter(|_| status & MASQUERADED != 0),
         is_foreign: find(original, TUPLE_ZONE).is_some(),
+        mark: find(body, MARK).and_then(|mark| mark.try_into().ok()).map_or(0, u32::from_be_bytes),
     };
     let (direction, tuple) =
         if flow.is_led { (TUPLE_REPLY, reply) } else { (TUPLE_ORIGINAL, original) };
@@ -225,7 +241,7 @@ mod tests {
 
     fn tuple(source: [u8; 4]) -> Vec<u8> {
         let mut all = Vec::new();
-        nest(&mut all, TUPLE_IP, &[(IPV4_SOURCE, &source)]);
+        nest(&mut all, TUPLE_IP, &[(IPV4_SOURCE, &source), (IPV4_DESTINATION, &[0; 4])]);
         nest(&mut all, TUPLE_PROTOCOL, &[(PROTOCOL_NUMBER, &[UDP])]);
         all
     }
@@ -253,8 +269,11 @@ mod tests {
             is_udp: true,
             is_answered: true,
             is_led: true,
+            ports: None,
+            asked: [0; 4].into(),
             left_by: None,
             is_foreign: false,
+            mark: 0,
         };
         let name = Name { direction: TUPLE_REPLY, tuple: &tuple([10, 0, 0, 5]) }.keep();
         assert_eq!(found, [(flow, name.clone()), (flow, name)]);

@@ -4,6 +4,9 @@
 //! So a client whose node has died is served by its own second try, and one with an open connection is told
 //! that it is over (RFC 9293, section 3.10.7.1) and does not wait in vain.
 //!
+//! A flow of datagrams never ends by itself, so it is forgotten when its published port leads there no more. No flow outlasts
+//! the node that its replies go back by, and none between two networks the moment without rules in which it has begun.
+//!
 //! A flow that has left by a port which is published later is forgotten too: it would get what clients send there. So is
 //! one of a server that has sent from its port before that led to it. And all flows of a container end
 //! with it: who keeps sending would reach that port of the next one with its address.
@@ -17,8 +20,9 @@ use ipnet::IpNet;
 use tokio::sync::Notify;
 
 use crate::conntrack::{Conntrack, Flow, Name, Which};
-use crate::desired::{Desired, Network};
+use crate::desired::{Desired, Network, Protocol};
 use crate::masquerade::EPHEMERAL;
+use crate::overlay::{MARK, MARK_MASK};
 use crate::view::{Family, View};
 
 /// Flows to more addresses than these are found by reading the whole table once.
@@ -45,6 +49,20 @@ pub(crate) struct Places {
     published: BTreeSet<u16>,
     /// As [`SourcePorts::own`](crate::masquerade::SourcePorts::own).
     own_ports: BTreeSet<(IpAddr, u16)>,
+    /// Where published UDP ports lead to, from whatever node.
+    ways: BTreeSet<Way>,
+    /// Of the other nodes.
+    marks: BTreeSet<u32>,
+}
+
+/// From a published port to an endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Way {
+    /// The node's address; none: any.
+    at: Option<IpAddr>,
+    /// The node's port, and the endpoint's.
+    ports: (u16, u16),
+    to: IpAddr,
 }
 
 impl Places {
@@ -71,7 +89,17 @@ impl Places {
         });
         let own = views.iter().flat_map(|view| &view.own).copied();
         let ports = || views.iter().map(|view| &view.source_ports);
+        let mut ways = BTreeSet::new();
+        for service in &desired.services {
+            for port in service.ports.iter().filter(|port| port.protocol == Protocol::Udp) {
+                let (at, ports) = (port.at(), (port.published, port.target));
+                let all = service.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
+                ways.extend(all.flat_map(both).map(|to| Way { at, ports, to }));
+            }
+        }
         Self {
+            ways,
+            marks: elsewhere().flat_map(|others| &others.marks).map(|(_, mark)| *mark).collect(),
             published: ports().flat_map(|ports| &ports.published).copied().collect(),
             own_ports: ports().flat_map(|ports| &ports.own).copied().collect(),
             subnets: networks().map(|network| network.subnet).collect(),
@@ -88,13 +116,15 @@ impl Places {
     fn lost_since(&self, before: &Self) -> Look {
         let has_other_ports =
             !self.published.is_subset(&before.published) || self.own_ports != before.own_ports;
-        if self.subnets != before.subnets || has_other_ports {
+        if self.subnets != before.subnets || has_other_ports || !before.marks.is_subset(&self.marks)
+        {
             return Look::All;
         }
         let left = before.endpoints.difference(&self.endpoints);
         let gone = before.containers.difference(&self.containers);
         let lost = left.chain(gone).chain(self.silent.difference(&before.silent));
-        Look::At(lost.copied().collect())
+        let closed = before.ways.difference(&self.ways).map(|way| &way.to);
+        Look::At(lost.chain(closed).copied().collect())
     }
 
     /// Addresses whose containers have ended, here or elsewhere. Another may have one already.
@@ -124,6 +154,25 @@ impl Places {
             true => left_by != own,
             false => self.published.contains(&left_by) || !EPHEMERAL.contains(&left_by),
         }
+    }
+
+    /// Whether it is from a container here to one of another network, by that one's own address.
+    fn is_between_networks(&self, flow: &Flow) -> bool {
+        let network = |address| self.subnets.iter().find(|subnet| subnet.contains(address));
+        let is_own =
+            || self.containers.contains(&flow.from) && !self.elsewhere.contains(&flow.from);
+        flow.mark & MARK_MASK != MARK
+            && network(&flow.to).is_some_and(|to| !to.contains(&flow.from))
+            && is_own()
+    }
+
+    /// Whether datagrams are led to an endpoint by a port of the node's that does not lead there.
+    fn is_astray(&self, flow: &Flow) -> bool {
+        let Flow { asked, to, ports: Some(ports), is_udp: true, .. } = *flow else { return false };
+        let is_of_service =
+            !self.gateways.contains(&asked) && self.subnets.iter().any(|one| one.contains(&asked));
+        let leads = |at| self.ways.contains(&Way { at, ports, to });
+        self.endpoints.contains(&to) && !is_of_service && !leads(None) && !leads(Some(asked))
     }
 
     /// Whether a flow that was led to that address stays.
@@ -199,12 +248,17 @@ struct State {
 
 impl State {
     fn keep(&self, flow: &Flow) -> bool {
+        if flow.mark & MARK_MASK == MARK && !self.places.marks.contains(&flow.mark) {
+            return false;
+        }
         if !flow.is_led {
-            return !self.places.has_wrong_port(flow);
+            return !self.places.has_wrong_port(flow) && !self.places.is_between_networks(flow);
         }
         let is_gone = self.given_up.contains(&flow.to)
             || self.gone.iter().any(|subnet| subnet.contains(&flow.to));
-        !is_gone && self.places.keep(flow.to, flow.is_udp, flow.is_answered)
+        !is_gone
+            && !self.places.is_astray(flow)
+            && self.places.keep(flow.to, flow.is_udp, flow.is_answered)
     }
 }
 
@@ -245,10 +299,13 @@ impl Flows {
 
     /// What there is of containers is known from now on: nothing is forgotten before.
     pub(crate) fn begin(&self) {
-        let mut state = self.state();
-        state.is_whole = true;
-        state.look = Look::All;
-        drop(state);
+        self.state().is_whole = true;
+        self.look_at_all();
+    }
+
+    /// Any flow may have begun: the rules were gone for a moment.
+    pub(crate) fn look_at_all(&self) {
+        self.state().look = Look::All;
         self.shared.wake.notify_one();
     }
 
@@ -477,13 +534,51 @@ mod tests {
                 is_udp,
                 is_answered,
                 is_led: true,
+                ports: Some((53, 53)),
+                // A service's address.
+                asked: [10, 0, 0, 2].into(),
                 left_by: None,
                 is_foreign: false,
+                mark: 0,
             };
             assert_eq!(!state().keep(&flow), is_forgotten, "{flow:?}");
             // Nobody has led it there: an answer from elsewhere would be a surprise.
             assert!(state().keep(&Flow { is_led: false, ..flow }), "{flow:?}");
         }
+    }
+
+    #[test]
+    fn no_flow_stays_that_has_no_way_back_or_is_between_networks() {
+        let mut state = state();
+        state.places.subnets.insert("10.1.0.0/24".parse().unwrap());
+        state.places.marks.insert(MARK | 1);
+        state.places.elsewhere = set(&[7]);
+        for (from, to, mark, stays) in [
+            ([9, 9, 9, 9], [10, 0, 0, 5], MARK | 1, true),
+            ([9, 9, 9, 9], [10, 0, 0, 5], MARK | 2, false),
+            ([9, 9, 9, 9], [10, 0, 0, 5], 2, true),
+            ([10, 0, 0, 5], [10, 0, 0, 6], 0, true),
+            ([10, 0, 0, 5], [10, 1, 0, 6], 0, false),
+            // A published port of another node has led it here.
+            ([10, 0, 0, 7], [10, 1, 0, 6], 0, true),
+            ([10, 0, 0, 5], [10, 1, 0, 6], MARK | 1, true),
+        ] {
+            let flow = Flow {
+                from: from.into(),
+                to: to.into(),
+                asked: to.into(),
+                ports: None,
+                left_by: None,
+                is_udp: false,
+                is_answered: true,
+                is_led: false,
+                is_foreign: false,
+                mark,
+            };
+            assert_eq!(state.keep(&flow), stays, "{flow:?}");
+        }
+        let alone = Places { marks: BTreeSet::new(), ..state.places.clone() };
+        assert_eq!(alone.lost_since(&state.places), Look::All);
     }
 
     #[test]

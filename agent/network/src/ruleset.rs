@@ -14,8 +14,8 @@ use crate::overlay;
 use crate::view::{Device, Family, Others, Range, View};
 use balance::Balance;
 use chains::{
-    ARRIVING, BETWEEN_NODES, CHAINS, FROM_HOSTS, FROM_NODES, IDLE_PORTS, NEIGHBOURS, NO_IPV6,
-    NOT_FOR_THE_HOST, NOT_HEARD, NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM,
+    ARRIVING, BACK_TO_NODES, BETWEEN_NODES, CHAINS, FROM_HOSTS, FROM_NODES, IDLE_PORTS, NEIGHBOURS,
+    NO_IPV6, NOT_FOR_THE_HOST, NOT_HEARD, NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM,
     STRANGE_ERRORS, STRANGERS, TOLD_APART, UNSPECIFIED, WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS,
     WRAPPED_BY_PROGRAMS, WRAPPED_IN, WRAPPED_OUT,
 };
@@ -274,6 +274,7 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("    WRAPPED_BY_CONTAINERS\n", wrapped_here)
         .replace("    WRAPPED_BY_OTHERS\n", wrapped_by_others)
         .replace("    STRANGE_ERRORS\n", STRANGE_ERRORS)
+        .replace("    BACK_TO_NODES\n", view.others.as_ref().map_or("", |_| BACK_TO_NODES))
         .replace("    FROM_HOSTS\n", from_hosts)
         .replace("    FROM_NODES\n", from_nodes)
         .replace("    NOT_FOR_THE_HOST\n", view.others.as_ref().map_or("", |_| NOT_FOR_THE_HOST))

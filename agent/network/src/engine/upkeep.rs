@@ -57,6 +57,7 @@ impl Engine {
         self.shared.are_rules_lost.store(restored.is_err(), Ordering::Relaxed);
         if restored? {
             tracing::warn!("somebody had changed the rules; they are made anew");
+            self.shared.flows.look_at_all();
         }
         Ok(())
     }

@@ -144,6 +144,9 @@ impl Writer<'_> {
             let state = "-m conntrack --ctstate INVALID,UNTRACKED -j DROP";
             self.add(Table::Filter, "INPUT", format!("-i {veths} {trouble} {state}"));
         }
+        // A broadcast would be led by no rule, and be passed on by the proxy as the node's own.
+        let to_all = format!("-i {veths} -p udp -m addrtype ! --dst-type LOCAL -j DROP");
+        self.add(Table::Filter, "INPUT", to_all);
         if self.view.family == Family::V6 {
             // Router and neighbour solicitations and advertisements: IPv6 asks with multicast packets
             // from the containers' own addresses who has one (RFC 4861).
@@ -300,6 +303,10 @@ impl Writer<'_> {
         self.add(Table::Filter, "INSIDE", "-j DROP".to_owned());
         self.each(Table::Filter, "FORWARD", |one| format!("-s {} -j {networks}", one.subnet));
         self.each(Table::Filter, "FORWARD", |one| format!("-d {} -j {networks}", one.subnet));
+        // Answers pass every firewall, so nobody may choose whom he answers by a first packet that he has forged.
+        let answer = "-m conntrack --ctstate DNAT --ctdir REPLY";
+        let begins = format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN {answer} -j DROP");
+        self.add(Table::Filter, "NETWORKS", begins);
         let established = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
         self.add(Table::Filter, "NETWORKS", established.to_owned());
         // They have most of the connections that the host can keep in mind.
@@ -307,7 +314,9 @@ impl Writer<'_> {
             self.add(Table::Filter, "NETWORKS", format!("-s {address} -j DROP"));
             self.add(Table::Filter, "NETWORKS", format!("-d {address} -j DROP"));
         }
+        self.add(Table::Filter, "NETWORKS", "-m addrtype --src-type LOCAL -j DROP".to_owned());
         if let Some(others) = &self.view.others {
+            self.add(Table::Filter, "NETWORKS", format!("-i {device} -o {device} -j DROP"));
             self.passed_by(others);
         }
         let reset = format!("-o {anchor} -p tcp -j REJECT --reject-with tcp-reset");
@@ -422,7 +431,15 @@ impl Writer<'_> {
             self.add(Table::Raw, "APART", zone);
         }
         let (mark, mask) = (overlay::MARK, overlay::MARK_MASK);
+        if !others.marks.is_empty() {
+            // It would be answered to whatever host it names.
+            let unknown = format!("-m connmark ! --mark {mark:#x}/{mask:#x} -j DROP");
+            self.add(Table::Mangle, "ARRIVING", unknown);
+        }
         let back = format!("-m connmark --mark {mark:#x}/{mask:#x} -j CONNMARK --restore-mark");
+        let marked = format!("-m conntrack --ctdir REPLY -m connmark --mark {mark:#x}/{mask:#x}");
+        // What has come by a node is answered here, and not by a node.
+        self.add(Table::Mangle, "PREROUTING", format!("-i {device} {marked} -j DROP"));
         let reply = format!("! -i {device} -m conntrack --ctdir REPLY {back}");
         self.add(Table::Mangle, "PREROUTING", reply);
         if self.view.family == Family::V4 {

@@ -36,6 +36,10 @@ pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
 /// looked at before other firewalls drop what they do not know: a port that leads nowhere is to say so beside them too.
 /// Routes to a network's containers elsewhere are there before the rules know it: what takes one then would pass as the node's own.
 /// What has no ports does not leave: all that its peer sends of that protocol to the node would be the container's.
+/// A container's broadcast would be led by no rule, and be passed on by the proxy as the node's own.
+///
+/// Answers pass every firewall, so nobody may choose whom he answers by a first packet that he has forged: none is from the node's
+/// own addresses, which IPv6 does not see to, and no answer begins a connection (RFC 9293, section 3.5: simultaneous open).
 pub(super) const CHAINS: &str = r#"
   chain prerouting {
     type nat hook prerouting priority dstnat; policy accept;
@@ -64,6 +68,7 @@ pub(super) const CHAINS: &str = r#"
     NOT_FOR_THE_HOST
     STRANGE_ERRORS
     iifname "VETHS" TROUBLE ct state != { established, related } drop
+    iifname "VETHS" meta l4proto udp fib daddr type != local drop
     NEIGHBOURS
     ct state new FAMILY saddr @crowding drop
     FAMILY daddr @gateways iifname "lo" goto idle_ports
@@ -82,11 +87,14 @@ pub(super) const CHAINS: &str = r#"
     type filter hook forward priority filter; policy accept;
     WRAPPED_BY_CONTAINERS
     WRAPPED_BY_OTHERS
+    tcp flags & (syn | ack) == syn ct direction reply ct status dnat FAMILY saddr @subnets drop
     ct state established accept
     STRANGE_ERRORS
     ct state related accept
     FAMILY saddr @crowding drop
     FAMILY daddr @crowding drop
+    FAMILY daddr @subnets fib saddr type local drop
+    BACK_TO_NODES
     FROM_HOSTS
     FROM_NODES
     oifname "ANCHOR" meta l4proto tcp reject with tcp reset
@@ -103,14 +111,23 @@ pub(super) const CHAINS: &str = r#"
 "#;
 
 /// Where there are other nodes. Connections from where this node has no way to by itself are marked with the one that
-/// they came by, and their replies go back by it: clients outside, and containers that only that node knows. The mark
+/// they came by, and their replies go back by it: clients outside, and containers that only that node knows. What
+/// has come by none that is known is dropped: it would be answered to whatever host it names; so are replies by another node, which would get there too. The mark
 /// must not go on to the outer packet, which would follow it too. Each packet comes by here, most of them in vain: what
 /// they differ in comes first.
 pub(super) const OVERLAY: &str = r#"
   chain mark_connections {
     type filter hook prerouting priority mangle; policy accept;
-    ct state new iifname "OVERLAY_DEVICE" fib saddr . iif oif missing ct mark set ether saddr map @senders
-    ct mark and MASK == MARKED ct direction reply iifname != "OVERLAY_DEVICE" meta mark set ct mark
+    ct state new iifname "OVERLAY_DEVICE" fib saddr . iif oif missing jump from_afar
+    ct mark and MASK == MARKED ct direction reply goto way_back
+  }
+  chain way_back {
+    iifname "OVERLAY_DEVICE" drop
+    meta mark set ct mark
+  }
+  chain from_afar {
+    ct mark set ether saddr map @senders return
+    drop
   }
   chain clear_marks {
     type filter hook postrouting priority mangle; policy accept;
@@ -186,6 +203,10 @@ pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "
     iifname "OVERLAY_DEVICE" FAMILY daddr . meta l4proto . th dport @targets accept
     iifname "OVERLAY_DEVICE" oifname != "ANCHOR" drop
 "#;
+
+/// No node has a reason to begin something by this one with a third, or with himself: he would answer it to any host.
+pub(super) const BACK_TO_NODES: &str =
+    "    iifname \"OVERLAY_DEVICE\" oifname \"OVERLAY_DEVICE\" drop\n";
 
 /// Their own programs reach all containers, by IPv4.
 pub(super) const FROM_HOSTS: &str = "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY saddr @peers FAMILY daddr @subnets accept\n";

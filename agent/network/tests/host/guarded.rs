@@ -6,8 +6,8 @@ use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
 
 use shoal_network::{
-    Attachment, Container, Desired, Engine, FirewallKind, Network, Overlay, Peer, PortMode,
-    Protocol, PublishedPort, Service, hardware_address,
+    AttachRequest, Attachment, Container, Desired, Engine, FirewallKind, InterfaceSettings,
+    Network, Overlay, Peer, PortMode, Protocol, PublishedPort, Service, hardware_address,
 };
 
 use crate::lab::{self, FIREWALLS, attach, idle, neighbour, network, reaches, run, until};
@@ -138,10 +138,18 @@ pub(crate) fn who_has_the_overlays_port_reads_nothing() {
 
 /// A datagram to the container as another node wraps it (RFC 7348).
 fn wrapped(from: Ipv4Addr, port: u16) -> Vec<u8> {
-    let [own, peer] = [1, 2].map(|last| hardware_address(Ipv4Addr::new(192, 0, 2, last)));
-    let datagram = [[0, 1], port.to_be_bytes(), [0, 8], [0, 0]].concat();
-    let packet = lab::packet(from, ADDRESS, [0, 0], &datagram);
-    [&[8, 0, 0, 0, 0, 9, 0x49, 0][..], &own, &peer, &[8, 0], &packet].concat()
+    wrapped_by(PEER, 0x0800, &lab::packet(from, ADDRESS, [0, 0], &datagram(port)))
+}
+
+/// Empty, and without a checksum.
+fn datagram(port: u16) -> Vec<u8> {
+    [[0, 1], port.to_be_bytes(), [0, 8], [0, 0]].concat()
+}
+
+/// A packet of an `EtherType`, in the name of that node.
+fn wrapped_by(node: Ipv4Addr, kind: u16, packet: &[u8]) -> Vec<u8> {
+    let [own, peer] = [NODE, node].map(hardware_address);
+    [&[8, 0, 0, 0, 0, 9, 0x49, 0][..], &own, &peer, &kind.to_be_bytes(), packet].concat()
 }
 
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -201,6 +209,71 @@ pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
             let inner = std::iter::repeat_with(|| lab::receive(&there).unwrap().0[38..42].to_vec());
             let mut inner = inner.filter(|to| to[0] == 10);
             assert_eq!(inner.next().unwrap(), ELSEWHERE.octets(), "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// By a first packet under the address of a host that he wants to reach, or of this one: his answers would pass every firewall.
+pub(crate) fn no_node_chooses_whom_it_answers() {
+    let other = neighbour("up0", "192.0.2");
+    let private = neighbour("up1", "198.51.100");
+    let (hidden, client) = (Ipv4Addr::new(198, 51, 100, 2), Ipv4Addr::new(10, 99, 0, 7));
+    let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
+    let desired = Desired { networks: vec![dual.clone()], ..with_peer() };
+    let four =
+        |node, from, to| wrapped_by(node, 0x0800, &lab::packet(from, to, [0, 0], &datagram(53)));
+    let six = |from, to| {
+        let [from, to] = [from, to].map(|one| dual.second(one).unwrap().octets());
+        let header = [0x60, 0, 0, 0, 0, 8, 17, 64];
+        wrapped_by(PEER, 0x86dd, &[&header[..], &from, &to, &datagram(53)].concat())
+    };
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let (engine, container) = (lab::engine(kind, dir.path()).await, idle());
+            engine.apply(&desired).await.unwrap();
+            let settings = InterfaceSettings::default();
+            let request =
+                AttachRequest { network: dual.clone(), address: ADDRESS, mtu: None, settings };
+            engine.attach("one", &container, &[request]).await.unwrap();
+            let served = lab::on(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
+            let node = lab::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            for packet in [
+                four(Ipv4Addr::UNSPECIFIED, Ipv4Addr::new(198, 51, 100, 3), ADDRESS),
+                four(PEER, PEER, ELSEWHERE),
+                six(dual.gateway, ADDRESS),
+                // These two are right.
+                six(ELSEWHERE, ADDRESS),
+                four(PEER, client, ADDRESS),
+            ] {
+                node.send_to(&packet, (NODE, 2377)).unwrap();
+            }
+            assert_eq!(lab::receive(&served).unwrap().1.ip(), client, "{kind}");
+            let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+            let flows: Vec<_> = flows
+                .lines()
+                .filter(|flow| flow.contains("sport=1 dport=53 ") && !flow.contains(&format!("={hidden} ")))
+                .collect();
+            assert_eq!(flows.len(), 2, "{kind}: {flows:#?}");
+
+            // Nor does he answer in the place of the container that he has begun with.
+            let target = lab::on(&private, move || UdpSocket::bind((hidden, 1)).unwrap());
+            let answer = lab::packet(ADDRESS, hidden, [0, 0], &[0, 53, 0, 1, 0, 8, 0, 0]);
+            let ask = four(PEER, hidden, ADDRESS);
+            for packet in [&ask, &wrapped_by(PEER, 0x0800, &answer), &ask] {
+                node.send_to(packet, (NODE, 2377)).unwrap();
+            }
+            (0..2).for_each(|_| drop(lab::receive(&served).unwrap()));
+            UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"host", (hidden, 1)).unwrap();
+            assert_eq!(lab::receive(&target).unwrap().0, b"host", "{kind}");
+
+            let host = UdpSocket::bind("0.0.0.0:7000").unwrap();
+            served.set_broadcast(true).unwrap();
+            served.send_to(b"to all", (Ipv4Addr::BROADCAST, 7000)).unwrap();
+            served.send_to(b"to it", (NODE, 7000)).unwrap();
+            assert_eq!(lab::receive(&host).unwrap().0, b"to it", "{kind}");
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });

@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 24] = [
+const TESTS: [(&str, fn()); 27] = [
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
@@ -37,6 +37,12 @@ const TESTS: [(&str, fn()); 24] = [
     (
         "guarded::other_nodes_let_in_no_more_than_is_meant",
         guarded::other_nodes_let_in_no_more_than_is_meant,
+    ),
+    ("guarded::no_node_chooses_whom_it_answers", guarded::no_node_chooses_whom_it_answers),
+    ("shadowed::no_answer_begins_a_connection", shadowed::no_answer_begins_a_connection),
+    (
+        "shadowed::datagrams_follow_a_port_that_is_another_services",
+        shadowed::datagrams_follow_a_port_that_is_another_services,
     ),
     (
         "shadowed::no_flow_of_a_published_port_outlives_either_end",

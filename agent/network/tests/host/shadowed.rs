@@ -279,3 +279,72 @@ pub(crate) fn no_container_sends_from_no_address() {
         });
     }
 }
+
+pub(crate) fn datagrams_follow_a_port_that_is_another_services() {
+    let outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    lab::block_on(async {
+        let engine = lab::engine(FIREWALLS[0], dir.path()).await;
+        let mut desired = publishing(&[7000]);
+        let mut second = Service { id: "next".to_owned(), ..desired.services[0].clone() };
+        second.endpoints[0].addresses.insert("net".to_owned(), THIEF);
+        // Neither sends from the port that it is published at.
+        desired.services[0].ports[0].target = 7;
+        second.ports.clear();
+        desired.services.push(second);
+        engine.apply(&desired).await.unwrap();
+        engine.settled();
+        let (first, next) = (idle(), idle());
+        attach(&engine, "one", &first, SERVER).await;
+        attach(&engine, "thief", &next, THIEF).await;
+        let (before, after, client) = (socket(&first, 7), socket(&next, 7), socket(&outside, 0));
+        client.send_to(&[], (NODE, 7000)).unwrap();
+        lab::receive(&before).unwrap();
+        desired.services[1].ports = std::mem::take(&mut desired.services[0].ports);
+        engine.apply(&desired).await.unwrap();
+        after.set_nonblocking(true).unwrap();
+        let ask = || client.send_to(&[], (NODE, 7000)).is_ok() && after.recv(&mut [0]).is_ok();
+        until("the other service is asked", ask, |is_asked| *is_asked).await;
+        for one in ["one", "thief"] {
+            engine.detach(one).await.unwrap();
+        }
+        engine.remove_all().await.unwrap();
+    });
+}
+
+/// Who can forge a client's first packet would come to that client's port from the node's published one.
+pub(crate) fn no_answer_begins_a_connection() {
+    let outside = neighbour("up0", "192.0.2");
+    let begin = |host: &Path, port: u16, to: SocketAddrV4| {
+        lab::on(host, move || {
+            let socket =
+                rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+            rustix::io::ioctl_fionbio(&socket, true).unwrap();
+            rustix::net::bind(&socket, &SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port)).unwrap();
+            assert_eq!(rustix::net::connect(&socket, &to), Err(rustix::io::Errno::INPROGRESS));
+            socket
+        })
+    };
+    for (kind, port) in FIREWALLS.into_iter().zip([2049, 2050]) {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            let mut desired = publishing(&[443]);
+            desired.services[0].ports[0].protocol = Protocol::Tcp;
+            engine.apply(&desired).await.unwrap();
+            let server = idle();
+            attach(&engine, "one", &server, SERVER).await;
+            let deaf = "table ip t { chain c { type filter hook input priority 0; ip protocol tcp drop; }; }";
+            run_in(&server, "nft", &[deaf]);
+            let _client = begin(&outside, port, SocketAddrV4::new(NODE, 443));
+            let flows = || fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+            until("it has come", flows, |all| all.contains(&format!("sport={port} "))).await;
+            let heard = raw(&outside, ipproto::TCP);
+            let at = |port| SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 2), port);
+            let _both = (begin(&server, 443, at(port)), begin(&server, 0, at(9)));
+            assert_eq!(lab::receive(&heard).unwrap().0[22..24], [0, 9], "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
