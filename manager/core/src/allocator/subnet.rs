@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use shoal_proto::v1::NetworkSpec;
+use shoal_proto::v1::{NetworkSpec, NodeState};
 
 use super::routed::{self, Routed};
 use super::{SHARED, subnet6};
@@ -102,8 +102,8 @@ impl<'a> Ranges<'a> {
 
     /// Those of a pool that no other network has a part of.
     fn unused(&self, pool: Ipv4Net, length: u8) -> impl Iterator<Item = Ipv4Net> {
-        let ranges = pool.subnets(length).into_iter().flatten();
-        ranges.filter(|range| network_at(self.store, self.spec, (*range).into()).is_none())
+        in_turn(self.store, pool.subnets(length).into_iter().flatten(), length - pool.prefix_len())
+            .filter(|range| network_at(self.store, self.spec, (*range).into()).is_none())
     }
 
     /// Of those, what no manager has a route to.
@@ -131,6 +131,20 @@ impl<'a> Ranges<'a> {
             .into_iter()
             .min_by_key(|range| hosts.iter().filter(|host| host.overlaps(*range)).count())
     }
+}
+
+/// A pool's `1 << bits` ranges, in the order in which they are given: from the first on. But a node that is down still has the
+/// networks that have gone since, and its containers would be on the next one with that range. So until it is back the order
+/// begins in the upper half, and each time elsewhere.
+pub(super) fn in_turn<T>(
+    store: &Store,
+    ranges: impl Iterator<Item = T> + Clone,
+    bits: u8,
+) -> impl Iterator<Item = T> {
+    let half = (1_usize << bits) / 2;
+    let is_one_down = store.nodes().any(|node| node.status.state() == NodeState::Down);
+    let first = if is_one_down { half + store.version() as usize % half.max(1) } else { 0 };
+    ranges.clone().skip(first).chain(ranges.take(first))
 }
 
 /// No loopback, multicast, link-local or other addresses that are not a host's on a network (RFC 6890).

@@ -8,7 +8,7 @@ use shoal_proto::dual_stack;
 use shoal_proto::v1::NetworkSpec;
 
 use super::routed::Routed;
-use super::subnet::{network_at, overlap};
+use super::subnet::{in_turn, network_at, overlap};
 use crate::store::Store;
 
 /// Of the cluster's range; the length that everybody gives a network (RFC 4291, section 2.5.4).
@@ -28,8 +28,8 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
     }
     let pool = pool(store);
     let free = |routed: Routed| {
-        let mut ranges = pool.subnets(PREFIX_LENGTH).into_iter().flatten();
-        ranges
+        let ranges = pool.subnets(PREFIX_LENGTH).into_iter().flatten();
+        in_turn(store, ranges, PREFIX_LENGTH - pool.prefix_len())
             .find(|one| !routed.overlaps(*one) && network_at(store, spec, (*one).into()).is_none())
     };
     // A worker's route to all of it takes no network from the others.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use shoal_proto::time::timestamp;
-use shoal_proto::v1::{EndpointMode, PortProtocol, PortSpec, TaskState};
+use shoal_proto::v1::{EndpointMode, NodeState, PortProtocol, PortSpec, TaskState};
 use shoal_proto::{NetworkId, ServiceId, TaskId};
 
 use super::{Allocator, clash};
@@ -546,4 +546,27 @@ fn what_a_node_has_picked_for_a_task_is_no_services_while_the_task_is_there() {
     assert_eq!(published(&cluster, 3), [30_001]);
     cluster.report(TaskId::from_bits(1), TaskState::Failed);
     assert_eq!(refused(&cluster, port(50_051)), None);
+}
+
+#[test]
+fn the_range_of_a_network_that_a_node_may_still_have_is_not_the_next_ones() {
+    let mut cluster = Cluster::default();
+    let ranges = |cluster: &mut Cluster, number| {
+        let net = dual_stack(network(number, "net", ""), "");
+        cluster.put(net.clone());
+        allocate(&mut Allocator::default(), cluster);
+        let given = Arc::clone(cluster.store.network(net.id).unwrap());
+        cluster.delete(Key::Network(net.id));
+        (given.subnet.unwrap(), given.subnet6.unwrap())
+    };
+    cluster.put(node(1));
+    let first = ranges(&mut cluster, 1);
+    assert_eq!(ranges(&mut cluster, 2), first, "all have been told");
+    let mut away = node(1);
+    away.status.set_state(NodeState::Down);
+    cluster.put(away);
+    let (second, third) = (ranges(&mut cluster, 3), ranges(&mut cluster, 4));
+    for (one, other) in [(first, second), (first, third), (second, third)] {
+        assert!(one.0 != other.0 && one.1 != other.1, "{one:?}");
+    }
 }

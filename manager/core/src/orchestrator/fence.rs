@@ -69,9 +69,10 @@ impl Fences {
 pub(super) fn words(store: &Store, task: &Task) -> String {
     let node = task.node.and_then(|node| store.node(node));
     let name = node.map_or("its node", |node| node.spec.name.as_str());
+    let typed = node.map_or_else(|| "NODE".to_owned(), |node| node.in_a_command());
     format!(
         "waits until {name}, which is out of reach, has given up {}.{} by itself (fencing); \
-         \"ctl node rm --force {name}\" says that it is dead",
+         \"ctl node rm --force {typed}\" says that it is dead",
         task.service_name, task.slot
     )
 }

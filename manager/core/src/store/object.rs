@@ -54,6 +54,15 @@ pub struct Node {
 }
 
 impl Node {
+    /// What stands for it in a command that somebody is told to run. A node says its name itself: where a shell would make
+    /// something else of that, it is its id.
+    #[must_use]
+    pub fn in_a_command(&self) -> String {
+        let name = &self.spec.name;
+        let is_plain = name.chars().all(|one| one.is_ascii_alphanumeric() || "-_.".contains(one));
+        if is_plain && !name.starts_with('-') { name.clone() } else { self.id.to_string() }
+    }
+
     /// Why it gets no new tasks though it is ready, in a word or two; none when it may have some.
     #[must_use]
     pub fn trouble(&self) -> Option<&str> {
