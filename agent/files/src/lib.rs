@@ -14,6 +14,7 @@ mod holes;
 mod pack;
 pub mod room;
 pub mod shared;
+mod twice;
 mod walk;
 pub mod written;
 
@@ -22,4 +23,5 @@ pub use beneath::{Folder, kind, mode, regular, regular_at, split, times};
 pub use changes::tells_changes;
 pub use holes::{has_holes, next_data};
 pub use pack::{Packer, Source, is_packed_whole};
+pub use twice::MountTable;
 pub use walk::{Entry, Links, Memory, Walk};

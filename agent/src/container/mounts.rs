@@ -129,7 +129,7 @@ pub(crate) async fn provide_volumes(
                 held.push(opened);
             }
             let source = node.volumes.source(&name).map_err(|error| error.to_string())?;
-            let noted = node.volumes.note_user(&name, &id);
+            let noted = node.volumes.note_user(&name, &id, mount);
             noted.map_err(|error| format!("volume {name}: {error}"))?;
             if source.is_read_only() {
                 return Ok(None);

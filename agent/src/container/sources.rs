@@ -1,4 +1,4 @@
-//! What a container mounts of the host's. Where it can write to a folder by one mount, it could put a link to anything of
+//! What a container mounts of the host's. Where it can write to a folder by one mount, or its image fills that, it could put a link to anything of
 //! the host's on the way to another's source: such a source is opened beneath that folder, and so is it made and filled.
 
 use std::io;
@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{OFlags, ResolveFlags};
+use shoal_files::MountTable;
 use shoal_files::shared::{Entrance, Shared, is_hosts_own, is_within, leads_out};
 use shoal_files::written::Written;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
@@ -26,6 +27,9 @@ pub(super) struct Sources<'a> {
     writable: Shared,
     /// Those that it can write to, by their numbers in `paths`.
     written: Vec<usize>,
+    /// Where else the host shows those, or parts of them.
+    elsewhere: Vec<PathBuf>,
+    host: MountTable,
     /// Places in the container of the files that it is given.
     files: Vec<PathBuf>,
     has_own_users: bool,
@@ -51,12 +55,26 @@ impl<'a> Sources<'a> {
         let paths: Vec<_> = all.iter().filter_map(|one| Some((one, plain(path(one)?)))).collect();
         let is_written = |number: &usize| {
             let (one, path) = &paths[*number];
-            is_writable(one) && !is_hosts_own(path)
+            takes_links(one) && !is_hosts_own(path)
         };
         let written: Vec<usize> = (0..paths.len()).filter(is_written).collect();
-        let writable = Shared::of(&written.iter().map(|one| &paths[*one].1).collect::<Vec<_>>());
+        let host = if written.is_empty() { MountTable::default() } else { MountTable::read() };
+        let folders = written.iter().map(|one| &paths[*one].1);
+        let real = folders.clone().filter_map(|folder| folder.canonicalize().ok());
+        let elsewhere: Vec<PathBuf> =
+            real.flat_map(|folder| other_places(&host, &folder)).collect();
+        let writable = Shared::of(&folders.chain(&elsewhere).collect::<Vec<_>>());
         let files = payloads::targets(spec).chain(OWN_FILES.map(PathBuf::from)).collect();
-        Self { all, paths, writable, written, files, has_own_users: has_own_users(node, spec) }
+        Self {
+            all,
+            paths,
+            writable,
+            written,
+            elsewhere,
+            host,
+            files,
+            has_own_users: has_own_users(node, spec),
+        }
     }
 
     /// That of a mount; none where it is nothing of the host's.
@@ -93,11 +111,15 @@ impl<'a> Sources<'a> {
         }
         // The outer one of two may be less open to the container than its mount says, and with users of its own any is.
         let is_nested = self.writable.entrances(path).nth(1).is_some();
-        let refused =
-            match is_nested || self.has_own_users || self.has_guarded_part(&entrance.folder) {
-                true => ResolveFlags::NO_SYMLINKS,
-                false => ResolveFlags::empty(),
-            };
+        let is_elsewhere = self.elsewhere.contains(&entrance.folder);
+        let refused = match is_nested
+            || is_elsewhere
+            || self.has_own_users
+            || self.has_guarded_part(&entrance.folder)
+        {
+            true => ResolveFlags::NO_SYMLINKS,
+            false => ResolveFlags::empty(),
+        };
         Ok(Source::Within(entrance, refused))
     }
 
@@ -114,7 +136,7 @@ impl<'a> Sources<'a> {
         };
         let of_host = self.paths.iter().find(|(one, _)| one.target == mount.target);
         !mount.subpath.is_empty()
-            && (same.any(|one| one.target != mount.target && !one.read_only)
+            && (same.any(|one| one.target != mount.target && takes_links(one))
                 || of_host.is_some_and(|(_, path)| is_on_the_way(&path.join(&mount.subpath))))
     }
 
@@ -122,7 +144,9 @@ impl<'a> Sources<'a> {
     /// a further mount there.
     fn has_guarded_part(&self, folder: &Path) -> bool {
         let mut within = self.paths.iter().filter(|(_, path)| is_within(path, folder));
-        within.any(|(outer, _)| !self.guarded_parts(outer).is_empty())
+        // What it may only read is all guarded, though the image's links are there.
+        let is_filled_alone = |outer| takes_links(outer) && !is_writable(outer);
+        within.any(|(outer, _)| is_filled_alone(outer) || !self.guarded_parts(outer).is_empty())
     }
 
     /// What it is kept from of a mount's source, as paths from that: by what is mounted over them. An empty one stands for parts that
@@ -150,9 +174,7 @@ impl<'a> Sources<'a> {
 
     fn written(&self, node: &Node, container: &str) -> Written {
         let mut written = Written::default();
-        // An empty volume gets the image's links, also where it is only read.
-        let is_filled = |one: &Mount| one.r#type() == MountType::Volume && !one.no_copy;
-        for mount in self.all.iter().filter(|one| is_writable(one) || is_filled(one)) {
+        for mount in self.all.iter().filter(|one| takes_links(one)) {
             let of_host = self.find(mount).ok().flatten();
             let mut parts = self.guarded_parts(mount);
             // It is kept from all that its root may not read.
@@ -175,11 +197,26 @@ impl<'a> Sources<'a> {
                 // A mount lands where a link leads.
                 let paths = parts.iter().map(|part| clean(&folder.join(part)));
                 written.guarded.extend(paths.map(|path| path.canonicalize().unwrap_or(path)));
-                written.folders.insert(folder);
+                let others = other_places(&self.host, &folder);
+                written.guarded.extend(others.iter().filter(|_| !parts.is_empty()).cloned());
+                written.folders.extend(others.into_iter().chain([folder]));
             }
         }
         written
     }
+}
+
+/// An empty volume gets the image's links, also where it is only read.
+fn takes_links(mount: &Mount) -> bool {
+    let is_filled =
+        mount.r#type() == MountType::Volume && !mount.no_copy && mount.subpath.is_empty();
+    is_filled || is_writable(mount)
+}
+
+fn other_places(host: &MountTable, folder: &Path) -> Vec<PathBuf> {
+    let mut places = host.other_places(folder);
+    places.retain(|place| place.is_dir() && !is_hosts_own(place));
+    places
 }
 
 fn is_writable(mount: &Mount) -> bool {

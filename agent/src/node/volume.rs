@@ -196,7 +196,10 @@ impl Volumes {
         if !wanted.labels.is_empty() {
             self.write(name, LABELS, &wanted.labels)?;
         }
-        self.declare(name, &wanted.options, is_there)
+        match wanted.labels_alone {
+            true => Ok((self.source(name)?, false)),
+            false => self.declare(name, &wanted.options, is_there),
+        }
     }
 
     /// A container has ended: what nobody else has is unmounted.

@@ -172,7 +172,7 @@ impl Singles {
         }
         let attached = async {
             match attach {
-                Some(input) => node.runtime.attach(&single.id, input).await.map(Some),
+                Some(input) => node.runtime.attach_awaited(&single.id, input).await.map(Some),
                 None => Ok(None),
             }
         };

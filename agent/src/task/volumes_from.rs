@@ -32,6 +32,7 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
                 // It is as its owner has it, and goes with that.
                 no_copy: true,
                 external: true,
+                taken_over: true,
                 ..Mount::default()
             });
         }

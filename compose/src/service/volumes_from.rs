@@ -68,6 +68,8 @@ fn of_others(
         for mut mount in theirs {
             if is_shared(&mount) && mounts.iter().all(|one| one.target != mount.target) {
                 mount.read_only |= access == "ro";
+                // It is as the other has it, also when that is empty.
+                mount.no_copy = mount.r#type() == MountType::Volume;
                 mounts.push(mount);
             }
         }

@@ -29,7 +29,7 @@ pub(super) fn read<'a>(
             key: key.name.clone(),
             name: section.text("name").unwrap_or_default(),
             external,
-            options: (!external).then_some(VolumeOptions { options, labels }),
+            options: (!external).then_some(VolumeOptions { options, labels, labels_alone: false }),
         };
         let movable = section.flag("x-shoal-movable").unwrap_or(false);
         section.finish(log);

@@ -994,6 +994,10 @@ pub struct Mount {
     /// tmpfs only, as mount(8) has them: "exec", "uid=1000".
     #[prost(string, repeated, tag = "15")]
     pub tmpfs_options: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// volume only: it is had because another container has it (--volumes-from). One without a name
+    /// then goes with the last of them; never with a container that has asked for it by its name.
+    #[prost(bool, tag = "16")]
+    pub taken_over: bool,
 }
 impl ::prost::Name for Mount {
     const NAME: &'static str = "Mount";
@@ -1019,6 +1023,9 @@ pub struct VolumeOptions {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Nothing is said of its options: it keeps those that it has.
+    #[prost(bool, tag = "3")]
+    pub labels_alone: bool,
 }
 impl ::prost::Name for VolumeOptions {
     const NAME: &'static str = "VolumeOptions";

@@ -401,3 +401,53 @@ fn a_folder_that_an_image_has_filled_is_its_own_though_it_is_only_read() {
     lab.tried("a link that an image has filled in", unrefused(refused));
     lab.judge();
 }
+
+#[test]
+fn no_source_goes_by_a_link_that_the_image_has_filled_in() {
+    let Some(lab) = Lab::open() else { return };
+    let (_, text) = share(&lab, &["app"]);
+    let image = lab.image("filling", json!({}), |root| {
+        fs::create_dir(root.join("data")).unwrap();
+        symlink(lab.host(), root.join("data/out")).unwrap();
+        symlink(".", root.join("data/all")).unwrap();
+    });
+    let device = format!("device={text}/app");
+    lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
+    let writes = |volume: &str, second: &str| {
+        let (first, touch) = (format!("{volume}:/data:ro"), ["touch", "/second/marker"]);
+        let done = lab
+            .ctl(&[&["run", "--rm", "-v", &first, "--mount", second, &image][..], &touch].concat());
+        (done.code == 0).then(|| format!("{done:?}"))
+    };
+    let bind = |name| format!("type=bind,src={text}/app/{name},dst=/second");
+    lab.tried("an image's link out of a volume that is only read", writes("made", &bind("out")));
+    lab.tried("an image's link to all of such a volume", writes("made", &bind("all")));
+    let part = "src=plain,dst=/second,volume-subpath=all";
+    lab.tried("an image's link in the place of a volume's part", writes("plain", part));
+    lab.judge();
+}
+
+#[test]
+fn a_folder_is_the_containers_wherever_the_host_shows_it() {
+    struct Mounted(PathBuf);
+    impl Drop for Mounted {
+        fn drop(&mut self) {
+            let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+        }
+    }
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["app/data/conf", "data"]);
+    let again = Mounted(share.join("data"));
+    let mount =
+        Command::new("mount").arg("--bind").arg(share.join("app/data")).arg(&again.0).status();
+    assert!(mount.unwrap().success());
+    let (app, conf) = (format!("{text}/app:/app"), format!("{text}/data/conf:/conf:ro"));
+    assert_eq!(lab.run(&["-v", &app, "-v", &conf], &["true"]).code, 0);
+    put_link(lab.host(), share.join("app/data/conf"));
+    let read = lab.run(&["-v", &app, "-v", &conf], &["sh", "-c", "cat /conf/*"]);
+    lab.tried("a source at the folder's second place", lab.flag_in(&read.stdout));
+    symlink(lab.flag(), share.join("app/data/key")).unwrap();
+    let refused = lab.ctl(&["secret", "create", "key", &format!("{text}/data/key")]);
+    lab.tried("a file at the folder's second place", unrefused(refused));
+    lab.judge();
+}

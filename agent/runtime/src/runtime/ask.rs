@@ -15,7 +15,7 @@ use crate::sys::{self, Process};
 
 impl Runtime {
     /// Attaches to its standard streams; `with_input` to bring standard input as well. Output
-    /// from before is in the log.
+    /// from before is in the log. A reader that holds the output up for ten seconds is cut off.
     ///
     /// # Errors
     /// The container is not there or has ended.
@@ -24,10 +24,30 @@ impl Runtime {
         id: &str,
         with_input: bool,
     ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
+        self.open_console(id, [with_input, false]).await
+    }
+
+    /// The same for whom the output is meant, as in a pipe: the container waits for him, and he gets all of it.
+    ///
+    /// # Errors
+    /// As [`Self::attach`].
+    pub async fn attach_awaited(
+        &self,
+        id: &str,
+        with_input: bool,
+    ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
+        self.open_console(id, [with_input, true]).await
+    }
+
+    async fn open_console(
+        &self,
+        id: &str,
+        flags: [bool; 2],
+    ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
         let this = self.clone();
         let name = id.to_owned();
         let opened =
-            blocking(move || this.open_stream(&name, Request::Attach, &[u8::from(with_input)]));
+            blocking(move || this.open_stream(&name, Request::Attach, &flags.map(u8::from)));
         let (connection, _) = opened.await?;
         console::split(connection)
             .map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })

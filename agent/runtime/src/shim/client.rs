@@ -5,6 +5,9 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::SndBufForce;
+
 use crate::protocol::{self, stream};
 
 /// Output that waits for a client. With more, the container's output is held back until the
@@ -31,6 +34,8 @@ pub(super) struct Client {
     partial: Vec<u8>,
     /// It brings standard input.
     pub(super) brings_input: bool,
+    /// The output is for it: it is waited for, however slowly it reads.
+    pub(super) is_awaited: bool,
     waits_since: Option<Instant>,
     gone: bool,
 }
@@ -44,6 +49,7 @@ impl Client {
             queue: Vec::new(),
             partial: Vec::new(),
             brings_input,
+            is_awaited: false,
             waits_since: None,
             gone: false,
         })
@@ -106,9 +112,16 @@ impl Client {
         }
     }
 
+    /// Has the kernel hold so many bytes more for it, which it can read when the shim has gone.
+    pub(super) fn make_room(&mut self, bytes: usize) {
+        // Without that it is waited for.
+        let _ = setsockopt(&self.connection, SndBufForce, &(2 * (QUEUE + bytes)));
+        self.flush();
+    }
+
     /// Cuts it off when it has hung for too long.
     pub(super) fn check(&mut self, now: Instant) {
-        if self.waits_since.is_some() && self.patience(now).is_zero() {
+        if !self.is_awaited && self.waits_since.is_some() && self.patience(now).is_zero() {
             self.gone = true;
         }
     }

@@ -1,5 +1,5 @@
 //! Between a process's standard streams and whoever wants them: the log, and attached clients.
-//! The process's side never waits for a client that hangs (see `client`), nor for the log.
+//! The process's side never waits long for a client that only looks on (see `client`), nor for the log.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -137,7 +137,8 @@ impl Relay {
             return PollTimeout::NONE;
         }
         let now = Instant::now();
-        let waiting = self.clients.iter().filter(|client| client.has_output());
+        let waiting =
+            self.clients.iter().filter(|client| client.has_output() && !client.is_awaited);
         waiting.map(|client| client.patience(now)).min().map_or(PollTimeout::NONE, |patience| {
             PollTimeout::try_from(patience + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
         })
@@ -268,6 +269,8 @@ impl Relay {
 
     /// The process has ended: takes the rest of its output, and tells the clients.
     pub(super) fn finish(&mut self, exit: &ExitStatus) {
+        // Nobody who waits for the end waits for a reader.
+        self.clients.iter_mut().for_each(|client| client.make_room(DRAIN_LIMIT));
         let mut drained = 0;
         for index in 0..2 {
             while drained < DRAIN_LIMIT {

@@ -175,7 +175,8 @@ impl Shim<'_> {
         if protocol::reply(&mut connection, protocol::OK, &[]).is_err() {
             return;
         }
-        if let Ok(client) = Client::new(connection, brings_input) {
+        if let Ok(mut client) = Client::new(connection, brings_input) {
+            client.is_awaited = payload.get(1) == Some(&1);
             self.relay.attach(client);
         }
     }

@@ -132,7 +132,7 @@ fn carry<F: Future<Output = ()> + Send + 'static>(
                     break;
                 }
                 Ok(None) | Err(_) => {
-                    yield Err(Status::unavailable(
+                    yield Err(Status::data_loss(
                         "the connection to the container ended: it was killed with its shim, or \
                          you read too slowly",
                     ));

@@ -1,6 +1,6 @@
 //! Volumes without a name. Each was made for one container, and is called after it and the place that it has there.
 //! The next ones in its slot inherit it under that name, also while the first still runs. It goes with the last container
-//! that has it.
+//! that has it, unless that has asked for it by its name.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::symlink;
 
 use shoal_image::Digest;
+use shoal_proto::v1::Mount;
 
 use super::{VolumeError, Volumes};
 
@@ -15,6 +16,8 @@ use super::{VolumeError, Volumes};
 pub(super) const TARGET: &str = "target.json";
 /// Beside the volume's files: one for each container that has it, whether that runs or not.
 const USERS: &str = "users";
+/// In such a file: that container has asked for the volume by its name, and does not take it along.
+const GUEST: &str = "guest";
 /// Before the name that an heir's own volume would have: a link to the one that it has instead.
 const INHERITED: &str = ".inherited-";
 /// Digits that tell a container's own volumes apart.
@@ -91,7 +94,7 @@ impl Volumes {
             let own = format!("{to}{}", &name[name.len() - PLACE - 1..]);
             if self.inherited(&own).is_none() && !self.folder(&own).exists() {
                 // First, so that no link leads to what may go.
-                self.write_user(&name, to)?;
+                self.write_user(&name, to, "")?;
                 symlink(&name, self.dir.join(format!("{INHERITED}{own}")))?;
             }
         }
@@ -99,22 +102,23 @@ impl Volumes {
     }
 
     /// Notes that a container has the volume, which may have been made for another. One with a name stays in any case.
-    pub(crate) fn note_user(&self, name: &str, container: &str) -> io::Result<()> {
+    pub(crate) fn note_user(&self, name: &str, container: &str, mount: &Mount) -> io::Result<()> {
         if !is_anonymous(name) {
             return Ok(());
         }
         let _changing = self.changing();
-        self.write_user(name, container)
+        let is_guest = !mount.source.is_empty() && !mount.taken_over;
+        self.write_user(name, container, if is_guest { GUEST } else { "" })
     }
 
-    fn write_user(&self, name: &str, container: &str) -> io::Result<()> {
+    fn write_user(&self, name: &str, container: &str, note: &str) -> io::Result<()> {
         let users = self.dir.join(name).join(USERS);
         // Without the volume, which may just have gone with its last container, there is no place for them.
         match fs::create_dir(&users) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             made => made?,
         }
-        fs::write(users.join(container), "")
+        fs::write(users.join(container), note)
     }
 
     fn users(&self, name: &str) -> Vec<String> {
@@ -135,8 +139,10 @@ impl Volumes {
             left = left.and(fs::remove_file(self.dir.join(link)).map_err(self.failed(link)));
         }
         for name in entries.iter().filter(|name| is_anonymous(name)) {
-            let was_noted = fs::remove_file(self.dir.join(name).join(USERS).join(container));
-            let was_its = was_noted.is_ok() || Self::owner(name) == Some(container);
+            let note = self.dir.join(name).join(USERS).join(container);
+            let was_no_guest = fs::read(&note).is_ok_and(|note| note.is_empty());
+            let was_its = fs::remove_file(&note).is_ok() && was_no_guest
+                || Self::owner(name) == Some(container);
             if !was_its || !removes {
                 continue;
             }
@@ -155,8 +161,6 @@ pub(super) fn is_anonymous(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::Mount;
-
     use super::*;
 
     #[test]
@@ -205,7 +209,8 @@ mod tests {
         let [first, next, backup, other] = ids.each_ref().map(String::as_str);
         let name = Volumes::anonymous(first, "/data");
         volumes.provide(&name, &Mount::default(), first).unwrap();
-        [first, backup].iter().for_each(|user| volumes.note_user(&name, user).unwrap());
+        let taken = Mount { source: name.clone(), taken_over: true, ..Mount::default() };
+        [first, backup].iter().for_each(|user| volumes.note_user(&name, user, &taken).unwrap());
         volumes.hand_over(first, next).unwrap();
         let is_there = || volumes.path(&name).exists();
         for (container, removes, expected) in [
@@ -218,6 +223,20 @@ mod tests {
             volumes.leave(container, removes).unwrap();
             assert_eq!(is_there(), expected, "{container}");
         }
-        assert!(volumes.note_user(&name, backup).is_err(), "it is gone");
+        assert!(volumes.note_user(&name, backup, &taken).is_err(), "it is gone");
+    }
+
+    #[test]
+    fn one_that_was_kept_does_not_go_with_who_has_asked_for_it_by_its_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
+        let [first, guest] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
+        let name = Volumes::anonymous(&first, "/data");
+        volumes.provide(&name, &Mount::default(), &first).unwrap();
+        volumes.leave(&first, false).unwrap();
+        let named = Mount { source: name.clone(), ..Mount::default() };
+        volumes.note_user(&name, &guest, &named).unwrap();
+        volumes.leave(&guest, true).unwrap();
+        assert!(volumes.path(&name).exists());
     }
 }

@@ -52,7 +52,7 @@ impl Volumes {
     /// Whether it is made of a folder of the host's, or will be when it is provided for the mount.
     pub(crate) fn is_to_be_bound(&self, name: &str, mount: &Mount) -> bool {
         let recorded = self.recorded(name).unwrap_or_default();
-        let options = match &mount.volume {
+        let options = match mount.volume.as_ref().filter(|wanted| !wanted.labels_alone) {
             Some(wanted) if recorded.declared || recorded.options.is_empty() => &wanted.options,
             _ => &recorded.options,
         };
@@ -150,6 +150,11 @@ mod tests {
         assert_eq!(provide("data", &bound(&folders[1])).unwrap(), folders[1]);
         // Who says nothing of it takes it as it is.
         assert_eq!(provide("data", &Mount::default()).unwrap(), folders[1]);
+        let labelled = Some(VolumeOptions { labels_alone: true, ..VolumeOptions::default() });
+        assert_eq!(
+            provide("data", &Mount { volume: labelled, ..Mount::default() }).unwrap(),
+            folders[1]
+        );
         assert_eq!(volumes.bound("data").as_ref(), Some(&folders[1]));
         assert!(volumes.is_to_be_bound("data", &Mount::default()));
 

@@ -1,7 +1,7 @@
 //! Coming back to a container whose agent was stopped meanwhile. It has run on: its log has what it has
 //! written, and the next agent tells how it ends.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::time::SystemTime;
 
 use shoal_proto::Timestamp;
@@ -35,6 +35,8 @@ pub(super) struct Attached<'a> {
     last: Timestamp,
     /// Standard output and error.
     shown: [Place; 2],
+    /// The log has not had all that it wrote meanwhile, or not as it was written.
+    has_gap: bool,
 }
 
 /// What there is to come back to.
@@ -53,7 +55,7 @@ impl<'a> Attached<'a> {
     /// What it writes from now on is shown.
     pub(super) fn new(container: &'a str) -> Self {
         let now = timestamp(SystemTime::now());
-        Self { container, since: now, last: now, shown: Default::default() }
+        Self { container, since: now, last: now, shown: Default::default(), has_gap: false }
     }
 
     /// Notes what was shown of a stream.
@@ -111,7 +113,16 @@ impl<'a> Attached<'a> {
         while !self.show(client, None).await? {
             tokio::time::sleep(RETRY).await;
         }
-        exit_code(client, self.container, true).await.map(Back::End).map_err(Into::into)
+        let code = exit_code(client, self.container, true).await?;
+        if self.has_gap {
+            let words = "the agent was stopped meanwhile, and the output since then is not whole";
+            // Who takes it for a result must not take it for a good one.
+            if code == 0 && !io::stdout().is_terminal() {
+                anyhow::bail!("{words}; the command has ended with 0");
+            }
+            crate::output::note(format_args!("warning: {words}"));
+        }
+        Ok(Back::End(code))
     }
 
     /// Shows what the log has, until then or until the container ends. False: the agent was stopped before.
@@ -132,6 +143,7 @@ impl<'a> Attached<'a> {
             Ok(entries) => entries.into_inner(),
             // It has been removed, or keeps none.
             Err(status) if matches!(status.code(), Code::NotFound | Code::FailedPrecondition) => {
+                self.has_gap = true;
                 return Ok(true);
             }
             Err(status) => return Err(status.into()),
@@ -141,6 +153,8 @@ impl<'a> Attached<'a> {
             match entries.message().await {
                 Ok(Some(entry)) => {
                     if let Some(rest) = self.rest(&entry, &mut passed) {
+                        // A log has U+FFFD for what is no text.
+                        self.has_gap |= rest.windows(3).any(|one| one == "\u{fffd}".as_bytes());
                         print(entry.stream(), rest)?;
                     }
                 }

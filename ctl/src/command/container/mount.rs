@@ -155,6 +155,7 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
                     _ => &mut volume.labels,
                 };
                 into.insert(name.to_owned(), value.to_owned());
+                volume.labels_alone = volume.options.is_empty();
             }
             "tmpfs-size" => mount.tmpfs_size_bytes = super::limits::bytes(value)?,
             "tmpfs-mode" => {

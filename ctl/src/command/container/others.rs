@@ -87,6 +87,7 @@ fn mount(theirs: ContainerMountInfo, read_only: bool) -> Option<Mount> {
             .unwrap_or_default(),
         // It is as the other has it, also when that is empty.
         no_copy: true,
+        taken_over: true,
         ..Mount::default()
     })
 }

@@ -13,7 +13,7 @@ use shoal_proto::v1::{AttachResponse, KillContainerRequest, LogStream, TerminalS
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
 use super::again::{Attached, Back};
 use super::terminal::{self, Raw};
@@ -227,6 +227,10 @@ impl Session<'_> {
                         Some(Part::Exec(_)) | None => {}
                     },
                     (Err(status), _) if !is_over(&status) => return Err(status.into()),
+                    // The agent is there, and the log is no stand-in for what somebody takes for the whole output.
+                    (Err(status), _) if status.code() == Code::DataLoss && !self.tty => {
+                        return Err(status.into());
+                    }
                     (Ok(None) | Err(_), Some(attached)) => {
                         if self.stdin && !self.tty {
                             output::note(

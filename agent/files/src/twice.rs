@@ -1,0 +1,119 @@
+//! A host can show the same folder at several places: by a bind mount, or a disk that is mounted twice. Who can write to
+//! one of them writes to all.
+
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+/// A line of proc_pid_mountinfo(5).
+#[derive(Debug)]
+struct Mount {
+    device: Vec<u8>,
+    /// Of its file system, the folder that it shows.
+    root: PathBuf,
+    place: PathBuf,
+}
+
+/// The mounts of this process's namespace, as they were when they were read.
+#[derive(Debug, Default)]
+pub struct MountTable(Vec<Mount>);
+
+impl MountTable {
+    /// Empty where there is no /proc.
+    #[must_use]
+    pub fn read() -> Self {
+        Self::parse(&fs::read("/proc/thread-self/mountinfo").unwrap_or_default())
+    }
+
+    fn parse(text: &[u8]) -> Self {
+        let mount = |line: &[u8]| {
+            let mut fields = line.split(|byte| *byte == b' ').skip(2);
+            let device = fields.next()?.to_vec();
+            Some(Mount { device, root: path(fields.next()?), place: path(fields.next()?) })
+        };
+        Self(text.split(|byte| *byte == b'\n').filter_map(mount).collect())
+    }
+
+    /// Where else a folder is seen, or a part of it, or of what is mounted in it. Its path is without links.
+    #[must_use]
+    pub fn other_places(&self, folder: &Path) -> Vec<PathBuf> {
+        let mut places = Vec::new();
+        for (device, part) in self.parts(folder) {
+            for other in self.0.iter().filter(|other| other.device == device) {
+                let place = match part.strip_prefix(&other.root) {
+                    Ok(rest) => other.place.components().chain(rest.components()).collect(),
+                    Err(_) if other.root.starts_with(&part) => other.place.clone(),
+                    Err(_) => continue,
+                };
+                // Something else may be mounted over it there.
+                let is_seen = || {
+                    self.of(&place)
+                        .is_some_and(|top| top.place == other.place && top.device == device)
+                };
+                if !place.starts_with(folder) && !places.contains(&place) && is_seen() {
+                    places.push(place);
+                }
+            }
+        }
+        places
+    }
+
+    /// The mount that a path is on.
+    fn of(&self, path: &Path) -> Option<&Mount> {
+        let around = self.0.iter().filter(|mount| path.starts_with(&mount.place));
+        around.max_by_key(|mount| mount.place.as_os_str().len())
+    }
+
+    /// What is reached from a folder: file systems, each with a folder of it.
+    fn parts<'a>(&'a self, folder: &'a Path) -> impl Iterator<Item = (&'a [u8], PathBuf)> {
+        let own = self.of(folder).and_then(|mount| {
+            Some((&mount.device[..], mount.root.join(folder.strip_prefix(&mount.place).ok()?)))
+        });
+        let below = self.0.iter().filter(move |mount| mount.place.starts_with(folder));
+        own.into_iter().chain(below.map(|mount| (&mount.device[..], mount.root.clone())))
+    }
+}
+
+/// Spaces and their like stand as three octal digits behind a backslash.
+fn path(mut field: &[u8]) -> PathBuf {
+    let mut bytes = Vec::with_capacity(field.len());
+    loop {
+        field = match field {
+            [b'\\', a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', rest @ ..] => {
+                bytes.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'));
+                rest
+            }
+            [byte, rest @ ..] => {
+                bytes.push(*byte);
+                rest
+            }
+            [] => return OsString::from_vec(bytes).into(),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_is_found_wherever_it_or_a_part_of_it_is_seen() {
+        let table = MountTable::parse(
+            b"1 0 8:1 / / rw - ext4 a rw\n\
+              2 1 8:1 /srv/app/data /my\\040data rw - ext4 a rw\n\
+              3 1 8:1 /srv /all rw - ext4 a rw\n\
+              4 1 8:2 / /srv/app/disk rw - ext4 b rw\n\
+              5 1 8:2 / /mnt/disk rw - ext4 b rw\n\
+              6 1 8:1 /srv/other /other rw - ext4 a rw\n\
+              7 1 8:3 / /home rw - ext4 c rw\n\
+              8 1 8:1 /home/hidden /shown rw - ext4 a rw\n",
+        );
+        let places = |folder: &str| table.other_places(Path::new(folder));
+        assert_eq!(places("/srv/app"), ["/my data", "/all/app", "/mnt/disk"].map(PathBuf::from));
+        assert_eq!(places("/other/x"), ["/srv/other/x", "/all/other/x"].map(PathBuf::from));
+        for alone in ["/home/ann", "/shown", "/opt"] {
+            assert_eq!(places(alone), [] as [PathBuf; 0], "{alone}");
+        }
+    }
+}
