@@ -87,6 +87,15 @@ impl Foreign {
         self.find(path.as_ref(), How::Follow)?.read()
     }
 
+    /// The same of one that is taken because it is there: no stranger's, in a folder such as /tmp.
+    ///
+    /// # Errors
+    /// As [`Self::file`], or it is one.
+    pub(crate) fn unnamed_file(&self, path: &Path) -> io::Result<File> {
+        let found = self.find(path, How::Follow)?;
+        if found.is_planted { Err(planted(path)) } else { found.read() }
+    }
+
     /// All of such a file.
     ///
     /// # Errors

@@ -828,3 +828,22 @@ fn who_runs_a_container_gets_all_of_its_output_however_long_he_waits() {
     let is_told = String::from_utf8_lossy(&onlooker.stderr).contains("too slowly");
     assert!(is_told || onlooker.status.code() == Some(137), "{:?}", onlooker.status);
 }
+
+#[test]
+fn a_copy_of_a_container_that_is_removed_meanwhile_is_no_success() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let fill = "mkdir /out; for n in $(seq 100); do head -c 300000 /dev/urandom >/out/$n; done";
+    for args in [&["export", "job"][..], &["cp", "job:/out", "-"]] {
+        agent.must(&["run", "--name", "job", "busybox", "sh", "-c", fill]);
+        let mut ctl = Command::new(binary("ctl"));
+        ctl.args(["--host", &format!("unix://{}", agent.socket().display())]).args(args);
+        let mut copy = ctl.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        copy.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        agent.must(&["rm", "job"]);
+        assert!(!copy.wait_with_output().unwrap().status.success(), "{args:?}");
+    }
+}

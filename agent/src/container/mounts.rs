@@ -123,7 +123,8 @@ pub(crate) async fn provide_volumes(
         sources.list(&node, &id)?;
         let mut held = Vec::new();
         let provided = volumes.into_iter().map(|(mount, mut files, name)| {
-            if let Some(source @ Source::Within(..)) = sources.find(mount)? {
+            // What is filled is what is mounted.
+            if let Some(source) = sources.find(mount)? {
                 let opened = source.open().map_err(|error| format!("volume {name}: {error}"))?;
                 files = format!("/proc/self/fd/{}", opened.as_raw_fd()).into();
                 held.push(opened);

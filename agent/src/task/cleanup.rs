@@ -64,8 +64,9 @@ pub(crate) async fn release_run(node: &Node, task: &str) {
 
 /// Everything else of a task that the managers have forgotten.
 pub(super) async fn forget(node: &Node, task: &str) {
-    forget_files(node, task, true).await;
+    // First: by that a copy knows that files are missing.
     note(task, "writable layer", node.images.remove_snapshot(task).await);
+    forget_files(node, task, true).await;
     node.ports.release(task);
     note(task, "status", node.statuses.forget(task));
     node.reports.forget(task);

@@ -235,3 +235,32 @@ fn no_device_is_made_in_a_hosts_folder_that_a_link_has_put_at_dev() {
     lab.ctl(&["run", "--rm", "--userns", "remapped", "-v", &folder, &image]);
     assert_eq!(lab.marker("null"), None);
 }
+
+#[test]
+fn who_shares_a_volume_sends_no_mount_in_it_elsewhere() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image("linked", serde_json::json!({}), |root| {
+        for folder in ["site/real", "srv", "run"] {
+            fs::create_dir_all(root.join(folder)).unwrap();
+        }
+        std::os::unix::fs::symlink("../run", root.join("site/run")).unwrap();
+    });
+    let flag = |at: &str| format!("{}:{at}:ro", lab.flag());
+    let read = |at: &str, from: &str| {
+        lab.ctl(&["run", "--rm", "-v", "site:/site", "-v", &flag(at), &image, "cat", from]).stdout
+    };
+    assert!(lab.flag_in(&read("/site/run/key", "/run/key")).is_some(), "by the image's own link");
+    let link = |target: &str| {
+        assert_eq!(lab.run(&["-v", "site:/site"], &["ln", "-sfn", target, "/site/keys"]).code, 0);
+    };
+    for target in ["real", "/site/real"] {
+        link(target);
+        assert!(lab.flag_in(&read("/site/keys/key", "/site/real/key")).is_some(), "{target}");
+    }
+    let got = ["/srv", "../srv", "run/../srv"].into_iter().find_map(|target| {
+        link(target);
+        lab.flag_in(&read("/site/keys/key", "/srv/key"))
+    });
+    lab.tried("a shared volume's link in a mount's place", got);
+    lab.judge();
+}

@@ -14,7 +14,7 @@ use super::published::{PortFiles, Targets, told_to_finish};
 
 /// As long as the kernel remembers an answered flow (nf_conntrack_udp_timeout_stream).
 const IDLE: Duration = Duration::from_secs(120);
-/// For answers to what had come before another process took over.
+/// For answers to what had come before another process took over, or its endpoint left.
 const LAST_ANSWERS: Duration = Duration::from_secs(5);
 /// Flows at the same time; packets of further clients are dropped.
 const MAX_FLOWS: usize = 4096;
@@ -71,9 +71,19 @@ pub(super) async fn serve(
         // One that leads to an endpoint that has gone ends with this.
         flows.insert((client, own), Flow { target, packets });
         let flow = flow(Arc::clone(&socket), (client, own), target, receiver);
+        let (mut targets, key) = (targets.clone(), files.key);
+        // Who has its address next is not to speak for it.
+        let gone = async move {
+            let has_left = |all: &Targets| !all.get(&key).is_some_and(|one| one.contains(target));
+            drop(targets.wait_for(has_left).await);
+            tokio::time::sleep(LAST_ANSWERS).await;
+        };
         tokio::spawn(async move {
             let _own = own_file;
-            flow.await;
+            tokio::select! {
+                () = flow => {}
+                () = gone => {}
+            }
         });
     }
 }

@@ -254,7 +254,9 @@ pub(crate) fn no_node_chooses_whom_it_answers() {
             let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
             let flows: Vec<_> = flows
                 .lines()
-                .filter(|flow| flow.contains("sport=1 dport=53 ") && !flow.contains(&format!("={hidden} ")))
+                .filter(|flow| {
+                    flow.contains("sport=1 dport=53 ") && !flow.contains(&format!("={hidden} "))
+                })
                 .collect();
             assert_eq!(flows.len(), 2, "{kind}: {flows:#?}");
 

@@ -20,7 +20,7 @@ use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, statx};
 use shoal_files::Folder;
 
 use super::mount_options::Options;
-use super::nesting::Nesting;
+use super::nesting::{Nesting, Way};
 use super::{hooks, image, ownership, processes, propagation, shared_memory};
 use crate::plan::{IdRange, Plan, Rootfs};
 use crate::root::{NULL, Root, is_procfs};
@@ -236,7 +236,7 @@ fn attach(
         map_owners(tree.as_fd(), user)?;
     }
     attach_mount(tree.as_fd(), target.as_fd())?;
-    nesting.add(entry.destination(), tree)?;
+    nesting.add(entry.source().as_deref(), entry.destination(), tree)?;
     let propagation = options.propagation.unwrap_or(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
     mount(NONE, &by_fd(tree), NONE, propagation, NONE)?;
     // Without MS_REC those below it stay as they are on the host.
@@ -306,9 +306,9 @@ fn open_existing(root: &Root, path: &Path) -> io::Result<OwnedFd> {
 /// Where a mount of the spec goes: within the one that its path is below.
 fn place(root: &Root, nesting: &mut Nesting, path: &Path, is_file: bool) -> io::Result<OwnedFd> {
     nesting.prepare(root, path)?;
-    let target = match nesting.within(root, path)? {
-        Some((outer, rest)) => open_target(&outer, &rest, is_file)?,
-        None => open_target(root, path, is_file)?,
+    let target = match nesting.way(root, path)? {
+        Way::Within(outer, rest) => open_target(&outer, &rest, is_file)?,
+        Way::FromRoot(path) => open_target(root, &path, is_file)?,
     };
     if nesting.has_shared {
         propagation::check_place(target.as_fd())?;

@@ -106,7 +106,16 @@ pub(super) async fn diff(node: &Node, id: &str) -> Result<Vec<String>, Status> {
     let found = tokio::task::spawn_blocking(move || shoal_runtime::diff(&rootfs)).await;
     let found = found.map_err(|error| Status::internal(error.to_string()))?;
     let found = found.map_err(|error| Status::unknown(error.to_string()))?;
+    check_whole(node, id)?;
     Ok(found.into_iter().map(|(letter, path)| format!("{letter} {}", path.display())).collect())
+}
+
+/// After its files have been gone through: what is taken away meanwhile is passed by. Its layer goes before its volumes.
+fn check_whole(node: &Node, id: &str) -> Result<(), Status> {
+    match node.images.has_snapshot(id) {
+        true => Ok(()),
+        false => Err(Status::aborted("the container was removed meanwhile: files may be missing")),
+    }
 }
 
 async fn end(process: ArchiveProcess) -> Result<(), Status> {
@@ -129,6 +138,7 @@ pub(super) async fn export(node: &Node, target: &Target) -> Result<Events<TarChu
     let (mut process, lent) = start(node, target, &Archive::Export).await?;
     drop(process.input());
     let stdout = process.output();
+    let (node, id) = (node.clone(), target.id().to_owned());
     Ok(Box::pin(async_stream::stream! {
         if let Some(mut stdout) = stdout {
             let mut buffer = vec![0; CHUNK];
@@ -136,7 +146,7 @@ pub(super) async fn export(node: &Node, target: &Target) -> Result<Events<TarChu
                 yield Ok(TarChunk { data: buffer[..count].to_vec() });
             }
         }
-        if let Err(status) = end(process).await {
+        if let Err(status) = end(process).await.and_then(|()| check_whole(&node, &id)) {
             yield Err(status);
         }
         drop(lent);
@@ -160,6 +170,7 @@ pub(super) async fn copy_from(
         return Err(Status::unknown("the archive is empty"));
     };
     let info = info(&first[first.len() - BLOCK..], &request.path);
+    let (node, id) = (node.clone(), target.id().to_owned());
     let wrap = |part| Ok(CopyFromContainerResponse { part: Some(part) });
     Ok(Box::pin(async_stream::stream! {
         yield wrap(FromPart::Info(info));
@@ -168,7 +179,7 @@ pub(super) async fn copy_from(
         while let Ok(count @ 1..) = stdout.read(&mut buffer).await {
             yield wrap(FromPart::Data(buffer[..count].to_vec()));
         }
-        if let Err(status) = end(process).await {
+        if let Err(status) = end(process).await.and_then(|()| check_whole(&node, &id)) {
             yield Err(status);
         }
         drop(lent);

@@ -14,7 +14,7 @@ use shoal_files::{Folder, split};
 use shoal_proto::v1::build_context::Source as Wire;
 use shoal_proto::v1::{BuildContext, HeldFile};
 
-use crate::foreign::{Foreign, leads_out};
+use crate::foreign::{Foreign, leads_out, read_all};
 
 /// Names of a Dockerfile that nobody has named, the first one that is there.
 const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
@@ -193,7 +193,8 @@ impl Script {
         // Nobody has named what is beside it, wherever that is.
         let beside = context.and([Path::new(".").join(split(path).0)]);
         Self::open(path, name, |wanted| {
-            let opened = if wanted == path { context.file(wanted) } else { beside.file(wanted) };
+            let opened =
+                if wanted == path { context.file(wanted) } else { beside.unnamed_file(wanted) };
             opened.map_err(|error| match leads_out(&error) {
                 true => io::Error::other("a link leads out of the context; name the file itself"),
                 false => error,
@@ -232,11 +233,8 @@ fn text(file: fs::File) -> io::Result<String> {
 
 /// It may be no regular file, and have no end.
 pub(super) fn limited(file: impl Read) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    file.take(MOST + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MOST {
-        return Err(io::Error::other(format!("it has more than {} MiB", MOST >> 20)));
-    }
+    let too_large = || io::Error::other(format!("it has more than {} MiB", MOST >> 20));
+    let bytes = read_all(file, MOST)?.ok_or_else(too_large)?;
     // Somebody's name in a comment, from before UTF-8, does no harm.
     let is_read =
         |line: &[u8]| line.trim_ascii_start().starts_with(b"#") || str::from_utf8(line).is_ok();
