@@ -124,6 +124,12 @@ impl LogReader {
         }
     }
 
+    /// Whether the log has been removed under this reader, which may not have come to its last file.
+    #[must_use]
+    pub fn is_cut_short(&self) -> bool {
+        self.current.is_some() && !self.is_at_end() && !self.path.parent().is_some_and(Path::exists)
+    }
+
     fn is_at_end(&self) -> bool {
         let current = self.current.as_ref();
         current.zip(self.end).is_some_and(|(current, end)| current.is_at(end))

@@ -165,3 +165,18 @@ fn a_log_that_grows_has_an_end_for_who_does_not_follow() {
         written.push("later");
     }
 }
+
+#[test]
+fn a_reader_knows_when_the_rest_has_been_removed() {
+    for (count, is_cut_short) in [(1, false), (20, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let mut writer = Sink::open(&path, 400, 10, "").unwrap();
+        (0..count).for_each(|_| writer.write(Stream::Stdout, b"line\n"));
+        let query = LogQuery { until_now: true, ..LogQuery::default() };
+        let mut reader = LogReader::open(&path, query).unwrap();
+        drop(dir);
+        assert_eq!(lines(&mut reader).len() < count, is_cut_short);
+        assert_eq!(reader.is_cut_short(), is_cut_short);
+    }
+}

@@ -91,6 +91,11 @@ pub(super) async fn logs(
                 }
             }
             if over {
+                if reader.is_cut_short() {
+                    yield Err(Status::failed_precondition(
+                        "the log was removed with its container before it was read: lines may be missing",
+                    ));
+                }
                 return;
             }
             tokio::time::sleep(POLL).await;
