@@ -4,12 +4,14 @@
 //! So a client whose node has died is served by its own second try, and one with an open connection is told
 //! that it is over (RFC 9293, section 3.10.7.1) and does not wait in vain.
 //!
-//! A flow of datagrams never ends by itself, so it is forgotten when its published port leads there no more. No flow outlasts
+//! A flow of datagrams never ends by itself, so it is forgotten when its published port leads there no more, or has begun to lead somewhere. No flow outlasts
 //! the node that its replies go back by, and none between two networks the moment without rules in which it has begun.
 //!
 //! A flow that has left by a port which is published later is forgotten too: it would get what clients send there. So is
 //! one of a server that has sent from its port before that led to it. And all flows of a container end
 //! with it: who keeps sending would reach that port of the next one with its address.
+
+mod places;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,175 +21,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ipnet::IpNet;
 use tokio::sync::Notify;
 
+pub(crate) use self::places::Places;
 use crate::conntrack::{Conntrack, Flow, Name, Which};
-use crate::desired::{Desired, Network, Protocol};
-use crate::masquerade::EPHEMERAL;
 use crate::overlay::{MARK, MARK_MASK};
-use crate::view::{Family, View};
+use crate::view::Family;
 
 /// Flows to more addresses than these are found by reading the whole table once.
 const MOST: usize = 8;
-
-/// Where flows can lead to.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Places {
-    /// Everything else is none of the engine's.
-    subnets: BTreeSet<IpNet>,
-    /// The node's own address on each.
-    gateways: BTreeSet<IpAddr>,
-    /// What takes new connections.
-    endpoints: BTreeSet<IpAddr>,
-    /// Containers of all nodes, as far as this one knows them.
-    containers: BTreeSet<IpAddr>,
-    /// Those of them on this node, each with its id.
-    own: BTreeSet<(IpAddr, String)>,
-    /// Those of them on other nodes.
-    elsewhere: BTreeSet<IpAddr>,
-    /// Those of them on nodes that the managers have not heard of.
-    silent: BTreeSet<IpAddr>,
-    /// As [`SourcePorts::published`](crate::masquerade::SourcePorts::published).
-    published: BTreeSet<u16>,
-    /// As [`SourcePorts::own`](crate::masquerade::SourcePorts::own).
-    own_ports: BTreeSet<(IpAddr, u16)>,
-    /// Where published UDP ports lead to, from whatever node.
-    ways: BTreeSet<Way>,
-    /// Of the other nodes.
-    marks: BTreeSet<u32>,
-}
-
-/// From a published port to an endpoint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Way {
-    /// The node's address; none: any.
-    at: Option<IpAddr>,
-    /// The node's port, and the endpoint's.
-    ports: (u16, u16),
-    to: IpAddr,
-}
-
-impl Places {
-    pub(crate) fn of(desired: &Desired, views: &[View]) -> Self {
-        let networks = || views.iter().flat_map(|view| &view.networks);
-        let elsewhere = || views.iter().filter_map(|view| view.others.as_ref());
-        let homes = || elsewhere().flat_map(|others| &others.homes);
-        let is_silent = |node: &Ipv4Addr| {
-            let peer = desired.overlay.as_ref().and_then(|others| others.peers.get(node));
-            peer.is_some_and(|peer| peer.is_silent)
-        };
-        let silent = homes().filter(|(_, node)| is_silent(node));
-        let dual: Vec<&Network> =
-            desired.networks.iter().filter(|network| network.subnet6.is_some()).collect();
-        let both = |address: &Ipv4Addr| {
-            let second = dual.iter().find(|network| network.subnet.contains(address));
-            let second = second.and_then(|network| network.second(*address)).map(IpAddr::V6);
-            [Some(IpAddr::V4(*address)), second].into_iter().flatten()
-        };
-        let held = desired.held.iter().flat_map(both);
-        let by_id = desired.containers.iter().flat_map(|container| {
-            let addresses = container.attachments.iter().flat_map(|one| both(&one.address));
-            addresses.map(|address| (address, container.id.clone()))
-        });
-        let own = views.iter().flat_map(|view| &view.own).copied();
-        let ports = || views.iter().map(|view| &view.source_ports);
-        let mut ways = BTreeSet::new();
-        for service in &desired.services {
-            for port in service.ports.iter().filter(|port| port.protocol == Protocol::Udp) {
-                let (at, ports) = (port.at(), (port.published, port.target));
-                let all = service.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
-                ways.extend(all.flat_map(both).map(|to| Way { at, ports, to }));
-            }
-        }
-        Self {
-            ways,
-            marks: elsewhere().flat_map(|others| &others.marks).map(|(_, mark)| *mark).collect(),
-            published: ports().flat_map(|ports| &ports.published).copied().collect(),
-            own_ports: ports().flat_map(|ports| &ports.own).copied().collect(),
-            subnets: networks().map(|network| network.subnet).collect(),
-            gateways: networks().map(|network| network.gateway).collect(),
-            endpoints: views.iter().flat_map(|view| &view.endpoints).copied().collect(),
-            own: by_id.collect(),
-            elsewhere: homes().map(|(address, _)| *address).collect(),
-            containers: own.chain(held).chain(homes().map(|(address, _)| *address)).collect(),
-            silent: silent.map(|(address, _)| *address).collect(),
-        }
-    }
-
-    /// Where flows may lead to that must not any more.
-    fn lost_since(&self, before: &Self) -> Look {
-        let has_other_ports =
-            !self.published.is_subset(&before.published) || self.own_ports != before.own_ports;
-        if self.subnets != before.subnets || has_other_ports || !before.marks.is_subset(&self.marks)
-        {
-            return Look::All;
-        }
-        let left = before.endpoints.difference(&self.endpoints);
-        let gone = before.containers.difference(&self.containers);
-        let lost = left.chain(gone).chain(self.silent.difference(&before.silent));
-        let closed = before.ways.difference(&self.ways).map(|way| &way.to);
-        Look::At(lost.chain(closed).copied().collect())
-    }
-
-    /// Addresses whose containers have ended, here or elsewhere. Another may have one already.
-    fn ended_since(&self, before: &Self) -> BTreeSet<IpAddr> {
-        let come = self.own.difference(&before.own).map(|(address, _)| address);
-        let replaced = come.filter(|address| before.elsewhere.contains(address));
-        let own = before.own.difference(&self.own).map(|(address, _)| address);
-        own.chain(replaced).chain(before.containers.difference(&self.containers)).copied().collect()
-    }
-
-    /// Whether a container's flow has left by another port than it would now. An open connection has had it first, and is
-    /// with one client.
-    fn has_wrong_port(&self, flow: &Flow) -> bool {
-        let Some((own, left_by)) = flow.left_by else { return false };
-        let is_container = |address| self.subnets.iter().any(|subnet| subnet.contains(address));
-        if !is_container(&flow.from) || is_container(&flow.to) || !flow.is_udp && flow.is_answered {
-            return false;
-        }
-        // Its container has ended while no engine was here.
-        if flow.is_udp
-            && !self.containers.contains(&flow.from)
-            && !self.gateways.contains(&flow.from)
-        {
-            return true;
-        }
-        match flow.is_udp && self.own_ports.contains(&(flow.from, own)) {
-            true => left_by != own,
-            false => self.published.contains(&left_by) || !EPHEMERAL.contains(&left_by),
-        }
-    }
-
-    /// Whether it is from a container here to one of another network, by that one's own address.
-    fn is_between_networks(&self, flow: &Flow) -> bool {
-        let network = |address| self.subnets.iter().find(|subnet| subnet.contains(address));
-        let is_own =
-            || self.containers.contains(&flow.from) && !self.elsewhere.contains(&flow.from);
-        flow.mark & MARK_MASK != MARK
-            && network(&flow.to).is_some_and(|to| !to.contains(&flow.from))
-            && is_own()
-    }
-
-    /// Whether datagrams are led to an endpoint by a port of the node's that does not lead there.
-    fn is_astray(&self, flow: &Flow) -> bool {
-        let Flow { asked, to, ports: Some(ports), is_udp: true, .. } = *flow else { return false };
-        let is_of_service =
-            !self.gateways.contains(&asked) && self.subnets.iter().any(|one| one.contains(&asked));
-        let leads = |at| self.ways.contains(&Way { at, ports, to });
-        self.endpoints.contains(&to) && !is_of_service && !leads(None) && !leads(Some(asked))
-    }
-
-    /// Whether a flow that was led to that address stays.
-    fn keep(&self, address: IpAddr, is_udp: bool, is_answered: bool) -> bool {
-        if self.endpoints.contains(&address) || self.gateways.contains(&address) {
-            return true;
-        }
-        if !self.containers.contains(&address) {
-            return !self.subnets.iter().any(|subnet| subnet.contains(&address));
-        }
-        // A connection that is open ends with its container, or before; one that is asked for is answered
-        // where there is somebody.
-        !is_udp && (is_answered || !self.silent.contains(&address))
-    }
-}
 
 /// Follows where flows can lead to.
 #[derive(Clone, Default)]
@@ -242,6 +82,8 @@ struct State {
     ended: BTreeSet<IpAddr>,
     /// Containers on silent nodes whose hosts are gone.
     given_up: BTreeSet<IpAddr>,
+    /// The node's addresses, as of the last look at all flows. Not the loopback's, from where no rule leads.
+    addresses: BTreeSet<IpAddr>,
     /// All that an engine before this one has left is known.
     is_whole: bool,
 }
@@ -252,7 +94,9 @@ impl State {
             return false;
         }
         if !flow.is_led {
-            return !self.places.has_wrong_port(flow) && !self.places.is_between_networks(flow);
+            return !self.places.has_wrong_port(flow)
+                && !self.places.is_between_networks(flow)
+                && !self.places.passes_by_its_way(flow, &self.addresses);
         }
         let is_gone = self.given_up.contains(&flow.to)
             || self.gone.iter().any(|subnet| subnet.contains(&flow.to));
@@ -406,6 +250,10 @@ impl Flows {
 
     fn forget_some(&self, look: &Look) -> io::Result<usize> {
         let conntrack = Conntrack::open()?;
+        if *look == Look::All {
+            let addresses = crate::link::own_addresses().map_err(io::Error::other)?;
+            self.state().addresses = addresses;
+        }
         let mut count = 0;
         for family in [Family::V4, Family::V6] {
             let has_some = {

@@ -95,6 +95,16 @@ pub(crate) fn nowhere(
     Ok(addresses.into_iter().filter(is_nobodys).collect())
 }
 
+/// The host's addresses, but for those of its loopback.
+pub(crate) fn own_addresses() -> Result<BTreeSet<IpAddr>, NetworkError> {
+    let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(unknown)?;
+    let ip = |known: SockaddrStorage| {
+        let four = known.as_sockaddr_in().map(|four| IpAddr::V4(four.ip()));
+        four.or_else(|| Some(known.as_sockaddr_in6()?.ip().into()))
+    };
+    Ok(all.into_iter().filter_map(|one| ip(one.address?)).filter(|ip| !ip.is_loopback()).collect())
+}
+
 fn unknown(error: nix::errno::Errno) -> NetworkError {
     NetworkError::Io { path: Path::new("the host's addresses").to_owned(), source: error.into() }
 }

@@ -305,6 +305,19 @@ pub(crate) fn datagrams_follow_a_port_that_is_another_services() {
         after.set_nonblocking(true).unwrap();
         let ask = || client.send_to(&[], (NODE, 7000)).is_ok() && after.recv(&mut [0]).is_ok();
         until("the other service is asked", ask, |is_asked| *is_asked).await;
+
+        // Who has sent to a port before it was published is led like any other: as himself, and not by the proxy.
+        client.send_to(&[], (NODE, 7001)).unwrap();
+        let late = PublishedPort { published: 7001, ..desired.services[1].ports[0].clone() };
+        desired.services[0].ports.push(late);
+        engine.apply(&desired).await.unwrap();
+        before.set_nonblocking(true).unwrap();
+        let sender = || {
+            client.send_to(&[], (NODE, 7001)).unwrap();
+            before.recv_from(&mut [0]).ok().map(|(_, from)| from.port())
+        };
+        let own = client.local_addr().unwrap().port();
+        until("he is seen as himself", sender, |port| *port == Some(own)).await;
         for one in ["one", "thief"] {
             engine.detach(one).await.unwrap();
         }
