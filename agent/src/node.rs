@@ -41,7 +41,7 @@ pub(crate) use records::Records;
 pub(crate) use reports::{Reports, shorten};
 pub(crate) use status::StatusStore;
 pub(crate) use uplink::Uplink;
-pub(crate) use volume::{Volume, VolumeError, Volumes};
+pub(crate) use volume::{Volume, VolumeError, Volumes, is_by_name};
 pub(crate) use written::WrittenFolders;
 
 /// A handle; clones share it.

@@ -4,6 +4,7 @@
 
 mod files;
 mod interrupted;
+mod output;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -774,59 +775,6 @@ fn a_paused_container_among_its_processes_does_not_keep_one_alive() {
     }
     assert_eq!(agent.must(&["inspect", "-f", "{{.State.Status}}", "apart"]), "paused\n");
     agent.must(&["rm", "-f", "apart"]);
-}
-
-/// As `ctl run db dump | ssh backup`, where that asks for a password.
-#[test]
-fn who_runs_a_container_gets_all_of_its_output_however_long_he_waits() {
-    let _turn = turn();
-    if skip() {
-        return;
-    }
-    let agent = start();
-    let host = format!("unix://{}", agent.socket().display());
-    let spawn = |args: &[&str]| {
-        let mut ctl = Command::new(binary("ctl"));
-        ctl.args(["--host", &host]).args(args).stdin(Stdio::null());
-        ctl.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
-    };
-    let dump = |name, size| {
-        spawn(&[
-            "run",
-            "--name",
-            name,
-            "--log-driver",
-            "none",
-            "busybox",
-            "head",
-            "-c",
-            size,
-            "/dev/urandom",
-        ])
-    };
-    let (large, killed) = (dump("large", "30000000"), dump("killed", "30000000"));
-    agent.must(&[
-        "run",
-        "-d",
-        "--name",
-        "loud",
-        "--log-driver",
-        "none",
-        "busybox",
-        "cat",
-        "/dev/zero",
-    ]);
-    let onlooker = spawn(&["attach", "loud"]);
-    // Longer than an onlooker is waited for.
-    std::thread::sleep(std::time::Duration::from_secs(15));
-    agent.must(&["kill", "killed", "loud"]);
-    let [large, killed, onlooker] =
-        [large, killed, onlooker].map(|one| one.wait_with_output().unwrap());
-    assert_eq!((large.status.code(), large.stdout.len()), (Some(0), 30_000_000));
-    assert_eq!(killed.status.code(), Some(137));
-    // On a busy host it may not have been behind for so long yet.
-    let is_told = String::from_utf8_lossy(&onlooker.stderr).contains("too slowly");
-    assert!(is_told || onlooker.status.code() == Some(137), "{:?}", onlooker.status);
 }
 
 #[test]

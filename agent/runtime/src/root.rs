@@ -46,8 +46,8 @@ impl Root {
     }
 
     /// One of its mounts in its place.
-    pub(crate) fn of_mount(&self, tree: &OwnedFd) -> io::Result<Self> {
-        let path = format!("/proc/self/fd/{}", tree.as_raw_fd());
+    pub(crate) fn of_mount(&self, tree: impl AsFd) -> io::Result<Self> {
+        let path = format!("/proc/self/fd/{}", tree.as_fd().as_raw_fd());
         Ok(Self::at(Path::new(&path))?.with_users(self.users))
     }
 

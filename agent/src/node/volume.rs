@@ -25,6 +25,7 @@ use shoal_proto::v1::Mount;
 use shoal_proto::volume::{Kind, Source, VolumeOptionError};
 use tokio::sync::watch;
 
+pub(crate) use anonymous::is_by_name;
 use anonymous::{TARGET, is_anonymous};
 use mounted::{Mounts, detach};
 

@@ -199,8 +199,8 @@ impl Source {
                 time: Some(timestamp(entry.time)),
                 stream: stream.into(),
                 line: entry.line,
-                error: String::new(),
                 unfinished: entry.unfinished,
+                ..LogEntry::default()
             });
         }
         entries

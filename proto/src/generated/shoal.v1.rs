@@ -5536,7 +5536,7 @@ impl ::prost::Name for LogsRequest {
         "/shoal.v1.LogsRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogEntry {
     #[prost(string, tag = "1")]
     pub task_id: ::prost::alloc::string::String,
@@ -5559,6 +5559,10 @@ pub struct LogEntry {
     /// The line has no end: its program ended there, or it has more than 1 MiB and goes on in the next entry.
     #[prost(bool, tag = "9")]
     pub unfinished: bool,
+    /// How much this run of the container had written before, to standard output and to standard error. Only
+    /// where the lines before may be gone from the log: rotated away, or lost to a full disk.
+    #[prost(message, repeated, tag = "10")]
+    pub after: ::prost::alloc::vec::Vec<StreamPlace>,
 }
 impl ::prost::Name for LogEntry {
     const NAME: &'static str = "LogEntry";
@@ -5568,6 +5572,26 @@ impl ::prost::Name for LogEntry {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.LogEntry".into()
+    }
+}
+/// How far a stream has come.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamPlace {
+    /// Lines that have ended.
+    #[prost(uint64, tag = "1")]
+    pub lines: u64,
+    /// Bytes of the next.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
+impl ::prost::Name for StreamPlace {
+    const NAME: &'static str = "StreamPlace";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StreamPlace".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StreamPlace".into()
     }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -14255,6 +14279,9 @@ pub struct ContainerMountInfo {
     pub subpath: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub recursive: ::prost::alloc::string::String,
+    /// volume only: it was asked for by its name, and so does not go with this container.
+    #[prost(bool, tag = "8")]
+    pub by_name: bool,
 }
 impl ::prost::Name for ContainerMountInfo {
     const NAME: &'static str = "ContainerMountInfo";

@@ -244,6 +244,7 @@ fn who_shares_a_volume_sends_no_mount_in_it_elsewhere() {
             fs::create_dir_all(root.join(folder)).unwrap();
         }
         std::os::unix::fs::symlink("../run", root.join("site/run")).unwrap();
+        std::os::unix::fs::symlink("site", root.join("www")).unwrap();
     });
     let flag = |at: &str| format!("{}:{at}:ro", lab.flag());
     let read = |at: &str, from: &str| {
@@ -253,7 +254,7 @@ fn who_shares_a_volume_sends_no_mount_in_it_elsewhere() {
     let link = |target: &str| {
         assert_eq!(lab.run(&["-v", "site:/site"], &["ln", "-sfn", target, "/site/keys"]).code, 0);
     };
-    for target in ["real", "/site/real"] {
+    for target in ["real", "/site/real", "../site/real", "/www/real"] {
         link(target);
         assert!(lab.flag_in(&read("/site/keys/key", "/site/real/key")).is_some(), "{target}");
     }
@@ -262,5 +263,9 @@ fn who_shares_a_volume_sends_no_mount_in_it_elsewhere() {
         lab.flag_in(&read("/site/keys/key", "/srv/key"))
     });
     lab.tried("a shared volume's link in a mount's place", got);
+    let got = lab.flag_in(&read("/www/keys/key", "/srv/key"));
+    lab.tried("such a link in a place that is spelled otherwise", got);
+    assert_eq!(lab.run(&["-v", "site:/site"], &["ln", "-sfn", "/run", "/site/run"]).code, 0);
+    assert!(lab.flag_in(&read("/site/run/key", "/run/key")).is_some(), "in other words");
     lab.judge();
 }

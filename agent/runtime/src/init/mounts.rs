@@ -20,7 +20,7 @@ use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, statx};
 use shoal_files::Folder;
 
 use super::mount_options::Options;
-use super::nesting::{Nesting, Way};
+use super::nesting::{Nesting, inside_procfs, is_kernels, linked_by_the_image};
 use super::{hooks, image, ownership, processes, propagation, shared_memory};
 use crate::plan::{IdRange, Plan, Rootfs};
 use crate::root::{NULL, Root, is_procfs};
@@ -216,7 +216,7 @@ fn is_folder(opened: &OwnedFd) -> io::Result<bool> {
 /// takes nothing.
 pub(crate) fn bind(root: &Root, nesting: &mut Nesting, entry: &Mount) -> io::Result<()> {
     if entry.typ().as_deref() == Some("tmpfs") {
-        let (target, kind) = (place(root, nesting, entry.destination(), false)?, Some("tmpfs"));
+        let (target, kind) = (place(root, nesting, entry.destination(), false)?.0, Some("tmpfs"));
         return Ok(mount(kind, &by_fd(&target), kind, MsFlags::MS_RDONLY, NONE)?);
     }
     attach(root, nesting, entry, &clone_source(entry)?, None)
@@ -230,13 +230,16 @@ fn attach(
     user: Option<BorrowedFd<'_>>,
 ) -> io::Result<()> {
     let options = Options::of(entry);
-    let target = place(root, nesting, entry.destination(), !is_folder(tree)?)?;
+    let is_folder = is_folder(tree)?;
+    let (target, place) = place(root, nesting, entry.destination(), !is_folder)?;
     check_target(entry.destination(), &target, is_procfs(tree.as_fd())?)?;
     if let Some(user) = user.filter(|_| options.map_owners) {
         map_owners(tree.as_fd(), user)?;
     }
     attach_mount(tree.as_fd(), target.as_fd())?;
-    nesting.add(entry.source().as_deref(), entry.destination(), tree)?;
+    if is_folder {
+        nesting.add(entry.source().as_deref(), entry.destination(), place, tree)?;
+    }
     let propagation = options.propagation.unwrap_or(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
     mount(NONE, &by_fd(tree), NONE, propagation, NONE)?;
     // Without MS_REC those below it stay as they are on the host.
@@ -267,7 +270,7 @@ fn mount_new(root: &Root, nesting: &mut Nesting, entry: &Mount, plan: &Plan) -> 
             Err(error) => return Err(error),
         }
     }
-    let target = place(root, nesting, entry.destination(), false)?;
+    let (target, _) = place(root, nesting, entry.destination(), false)?;
     check_target(entry.destination(), &target, kind == "proc")?;
     let data = (!data.is_empty()).then(|| data.join(","));
     let source = entry.source().as_deref().unwrap_or(Path::new(kind));
@@ -276,45 +279,44 @@ fn mount_new(root: &Root, nesting: &mut Nesting, entry: &Mount, plan: &Plan) -> 
 
 /// At /proc there is the kernel's or nothing, and little in it can be replaced.
 fn check_target(path: &Path, target: &OwnedFd, brings_procfs: bool) -> io::Result<()> {
-    let refuse = |why: &str| Err(io::Error::other(why.to_owned()));
     if path == Path::new("/proc") {
         return match brings_procfs {
             true => Ok(()),
-            false => refuse("only a procfs can be mounted there"),
+            false => Err(io::Error::other("only a procfs can be mounted there")),
         };
     }
     let replaceable = REPLACEABLE.iter().any(|own| path == Path::new(own));
     match is_procfs(target.as_fd())? && !replaceable {
-        true => refuse("it is inside /proc, which is the kernel's"),
+        true => Err(inside_procfs()),
         false => Ok(()),
     }
 }
 
-/// Opens a target that is there. What is the kernel's is reached by no link of an image's (CVE-2019-19921,
-/// CVE-2023-27561).
+/// Opens a target that is there.
 fn open_existing(root: &Root, path: &Path) -> io::Result<OwnedFd> {
-    let is_kernels = ["/proc", "/sys", "/dev"].iter().any(|own| path.starts_with(own));
-    match is_kernels {
+    match is_kernels(path) {
         true => root.open_plain(path, OFlags::PATH).map_err(|error| match error.raw_os_error() {
-            Some(libc::ELOOP) => io::Error::other("the image has a link there, or on the way"),
+            Some(libc::ELOOP) => linked_by_the_image(),
             _ => error,
         }),
         false => root.open(path, OFlags::PATH),
     }
 }
 
-/// Where a mount of the spec goes: within the one that its path is below.
-fn place(root: &Root, nesting: &mut Nesting, path: &Path, is_file: bool) -> io::Result<OwnedFd> {
-    nesting.prepare(root, path)?;
-    let target = match nesting.way(root, path)? {
-        Way::Within(outer, rest) => open_target(&outer, &rest, is_file)?,
-        Way::FromRoot(path) => open_target(root, &path, is_file)?,
-    };
+/// Where a mount of the spec goes: opened, and as a path without links.
+fn place(
+    root: &Root,
+    nesting: &mut Nesting,
+    path: &Path,
+    is_file: bool,
+) -> io::Result<(OwnedFd, PathBuf)> {
+    let place = nesting.take_place(root, path)?;
+    let (outer, rest) = nesting.within(root, &place)?;
+    let target = open_target(&outer, &rest, is_file)?;
     if nesting.has_shared {
         propagation::check_place(target.as_fd())?;
     }
-    nesting.cover(root, &target)?;
-    Ok(target)
+    Ok((target, place))
 }
 
 /// Opens the target below the root, made with its parents when it is missing.

@@ -1,6 +1,9 @@
 //! A mount whose path is below another's is within that one. People protect a part of a host's folder so
 //! (`-v src:/src -v src/.git:/src/.git:ro`), and the image's links can make `/src` mean something else once it is mounted:
 //! the second mount would land beside its place.
+//!
+//! A *place* is a path from the root that has no link in it. However a target is spelled, it has one place, and what
+//! it is in is told by that.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -12,7 +15,7 @@ use rustix::fs::{AtFlags, OFlags, StatxFlags, readlinkat, statx};
 use rustix::io::Errno;
 use shoal_files::shared::is_hosts_own;
 
-use crate::root::Root;
+use crate::root::{Root, is_procfs};
 use crate::sys;
 
 /// Links that are followed in one path (path_resolution(7)).
@@ -21,7 +24,7 @@ const MOST_LINKS: usize = 40;
 /// A mount, and a file in it.
 type Identity = (u64, (u32, u32), u64);
 
-/// What of the host's has been mounted below a root so far, by the paths that were asked for.
+/// What of the host's has been mounted below a root so far, and is not hidden.
 #[derive(Default)]
 pub(crate) struct Nesting {
     outers: Vec<Outer>,
@@ -30,64 +33,162 @@ pub(crate) struct Nesting {
 }
 
 struct Outer {
+    /// As it was asked for.
     path: PathBuf,
-    identity: Identity,
+    place: PathBuf,
     tree: OwnedFd,
     /// On the host.
     source: Option<PathBuf>,
 }
 
-/// To a mount's place.
-pub(super) enum Way {
-    /// A mount as a root, and a path in that.
-    Within(Root, PathBuf),
-    FromRoot(PathBuf),
-}
-
-impl Outer {
-    /// Follows the links on a path in it. Whoever else writes to it could have a mount of his come over `/bin`, or a secret go
-    /// to where it is served: so they lead out only where the image has the same, as `/var/run` in a volume at `/var`.
-    fn follow(&self, root: &Root, inner: Root, path: &Path) -> io::Result<Way> {
-        let unmounted = sys::clone_opened(root.as_fd(), false)?;
-        let image = root.of_mount(&unmounted)?;
-        let (mut here, mut rest) = (PathBuf::from("/"), path.to_owned());
-        let (mut links, mut are_the_images) = (0, true);
-        let outside = loop {
-            let mut parts = rest.components();
-            let Some(next) = parts.next() else { return Ok(Way::Within(inner, here)) };
-            let mut after = parts.as_path().to_owned();
-            match next {
-                Component::RootDir => match rest.strip_prefix(&self.path) {
-                    Ok(below) => (here, after) = ("/".into(), below.to_owned()),
-                    Err(_) => break rest,
-                },
-                Component::ParentDir if here == Path::new("/") => break self.path.join(rest),
-                Component::ParentDir => drop(here.pop()),
-                Component::CurDir | Component::Prefix(_) => {}
-                Component::Normal(name) => {
-                    match link(inner.open_plain(&here, OFlags::PATH), name) {
-                        None => here.push(name),
-                        Some(_) if links == MOST_LINKS => return Err(Errno::LOOP.into()),
-                        Some(target) => {
-                            let folder = self.path.join(here.strip_prefix("/").unwrap_or(&here));
-                            let own = link(image.open(&folder, OFlags::PATH), name);
-                            are_the_images &= own.as_ref() == Some(&target);
-                            links += 1;
-                            after = target.components().chain(after.components()).collect();
-                        }
-                    }
-                }
+impl Nesting {
+    /// Where a mount goes. What is there is hidden from now on, as when both /run and /var/run are asked for.
+    ///
+    /// # Errors
+    /// The path of a mount that it is to be in leads elsewhere by now; a link in a mount leads out of it, and is neither
+    /// the image's nor the host's; the place is the root itself, where the command would not see what is mounted, and an
+    /// exec nothing but.
+    pub(super) fn take_place(&mut self, root: &Root, path: &Path) -> io::Result<PathBuf> {
+        let (mut from, mut rest) = (Path::new("/"), path);
+        for outer in &self.outers {
+            let Some(below) = below(&outer.path, path) else { continue };
+            let found = root.open(&outer.path, OFlags::PATH).and_then(identity);
+            if found.ok() != Some(identity(&outer.tree)?) {
+                return Err(io::Error::other(format!(
+                    "by the image's links {} does not lead to what is mounted there",
+                    outer.path.display()
+                )));
             }
-            rest = after;
-        };
-        match are_the_images {
-            true => Ok(Way::FromRoot(outside)),
-            false => Err(io::Error::other(format!(
-                "a link in what is mounted at {} leads out of that; if the link is yours, name what it leads to",
-                self.path.display()
-            ))),
+            // The way to it is not walked again, on which a link may have changed since.
+            (from, rest) = (&outer.place, below);
+        }
+        let mut walk =
+            Walk { nesting: self, root, asked: path, here: from.into(), links: 0, bounds: vec![] };
+        walk.go(rest)?;
+        let place = walk.end()?;
+        self.outers.retain(|outer| !outer.place.starts_with(&place));
+        Ok(place)
+    }
+
+    /// The innermost mount that a place is in, as a root, and the path in that. Whatever is renamed or linked meanwhile,
+    /// it leads to nothing else.
+    pub(super) fn within(&self, root: &Root, place: &Path) -> io::Result<(Root, PathBuf)> {
+        match self.around(place) {
+            Some((outer, rest)) => Ok((root.of_mount(&outer.tree)?, Path::new("/").join(rest))),
+            None => Ok((root.of_mount(root)?, place.to_owned())),
         }
     }
+
+    fn around<'p>(&self, place: &'p Path) -> Option<(&Outer, &'p Path)> {
+        let mut innermost_first = self.outers.iter().rev();
+        innermost_first.find_map(|outer| Some((outer, place.strip_prefix(&outer.place).ok()?)))
+    }
+
+    /// Notes a tree that has been attached at the place of a path.
+    pub(super) fn add(
+        &mut self,
+        source: Option<&Path>,
+        path: &Path,
+        place: PathBuf,
+        tree: &OwnedFd,
+    ) -> io::Result<()> {
+        let (path, source) = (path.to_owned(), source.map(Path::to_owned));
+        self.outers.push(Outer { path, place, tree: tree.try_clone()?, source });
+        Ok(())
+    }
+}
+
+/// From a target to its place, one name at a time.
+struct Walk<'a> {
+    nesting: &'a Nesting,
+    root: &'a Root,
+    asked: &'a Path,
+    here: PathBuf,
+    links: usize,
+    /// Mounts whose links were followed. Whoever else writes to one could have a mount of his come over `/bin`, or a secret go
+    /// to where it is served: so the walk has to end in them.
+    bounds: Vec<&'a Outer>,
+}
+
+impl Walk<'_> {
+    fn go(&mut self, path: &Path) -> io::Result<()> {
+        for part in path.components() {
+            match part {
+                Component::RootDir => self.here = "/".into(),
+                Component::ParentDir => drop(self.here.pop()),
+                Component::CurDir | Component::Prefix(_) => {}
+                Component::Normal(name) => match link(self.open_here(), name) {
+                    None => self.here.push(name),
+                    Some(target) => self.follow(name, &target)?,
+                },
+            }
+        }
+        Ok(())
+    }
+
+    fn follow(&mut self, name: &OsStr, target: &Path) -> io::Result<()> {
+        self.links += 1;
+        if self.links > MOST_LINKS {
+            return Err(Errno::LOOP.into());
+        }
+        let outer = self.nesting.around(&self.here).map(|(outer, _)| outer);
+        match outer.filter(|outer| !outer.source.as_deref().is_some_and(is_hosts_own)) {
+            Some(_) if self.image_has(name, target)? => {}
+            Some(outer) => self.bounds.push(outer),
+            None if is_kernels(self.asked) => return Err(linked_by_the_image()),
+            None => {}
+        }
+        // Some of those lead to what this process has open.
+        if is_procfs(self.open_here()?.as_fd())? {
+            return Err(inside_procfs());
+        }
+        self.go(target)?;
+        // Nothing is made where a link says.
+        self.open_here().map(drop)
+    }
+
+    /// Whether the image has this link too, in whatever words: as `/var/run` in a volume at `/var`.
+    fn image_has(&self, name: &OsStr, target: &Path) -> io::Result<bool> {
+        let image = self.root.of_mount(&sys::clone_opened(self.root.as_fd(), false)?)?;
+        let own = link(image.open_plain(&self.here, OFlags::PATH), name);
+        Ok(own.is_some_and(|own| from_root(&self.here, &own) == from_root(&self.here, target)))
+    }
+
+    fn open_here(&self) -> io::Result<OwnedFd> {
+        let (mount, rest) = self.nesting.within(self.root, &self.here)?;
+        mount.open_plain(&rest, OFlags::PATH)
+    }
+
+    fn end(self) -> io::Result<PathBuf> {
+        if let Some(left) = self.bounds.iter().find(|outer| !self.here.starts_with(&outer.place)) {
+            return Err(io::Error::other(format!(
+                "a link in what is mounted at {} leads out of that; if the link is yours, name what it leads to",
+                left.path.display()
+            )));
+        }
+        match self.here.parent() {
+            None => Err(io::Error::other("by the image's links that is the root itself")),
+            Some(_) => Ok(self.here),
+        }
+    }
+}
+
+/// What is the kernel's is reached by no link of an image's (CVE-2019-19921, CVE-2023-27561).
+pub(super) fn is_kernels(path: &Path) -> bool {
+    ["/proc", "/sys", "/dev"].iter().any(|own| path.starts_with(own))
+}
+
+pub(super) fn linked_by_the_image() -> io::Error {
+    io::Error::other("the image has a link there, or on the way")
+}
+
+pub(super) fn inside_procfs() -> io::Error {
+    io::Error::other("it is inside /proc, which is the kernel's")
+}
+
+/// The rest of a path that is in a folder, and is not the folder itself.
+fn below<'p>(folder: &Path, path: &'p Path) -> Option<&'p Path> {
+    path.strip_prefix(folder).ok().filter(|rest| !rest.as_os_str().is_empty())
 }
 
 /// Where a name of a folder leads to; none where it is no link.
@@ -96,78 +197,11 @@ fn link(folder: io::Result<OwnedFd>, name: &OsStr) -> Option<PathBuf> {
     Some(OsString::from_vec(target.into_bytes()).into())
 }
 
-impl Nesting {
-    /// To be called before anything is mounted at a path.
-    ///
-    /// # Errors
-    /// The path of a mount that it is to be in leads elsewhere by now.
-    pub(super) fn prepare(&mut self, root: &Root, path: &Path) -> io::Result<()> {
-        // These are hidden from now on, as it was asked for.
-        self.outers.retain(|earlier| !earlier.path.starts_with(path));
-        for outer in self.outers.iter().filter(|outer| path.starts_with(&outer.path)) {
-            let found = root.open(&outer.path, OFlags::PATH).and_then(identity);
-            if found.ok() != Some(outer.identity) {
-                return Err(io::Error::other(format!(
-                    "by the image's links {} does not lead to what is mounted there",
-                    outer.path.display()
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Where a mount goes. Within the mount that its path is in, the way to that is not walked again, on which a link may
-    /// have changed since.
-    ///
-    /// # Errors
-    /// A link in that mount leads out of it, and is neither the image's nor the host's.
-    pub(super) fn way(&self, root: &Root, path: &Path) -> io::Result<Way> {
-        let around = self
-            .outers
-            .iter()
-            .rev()
-            .find_map(|outer| Some((outer, path.strip_prefix(&outer.path).ok()?)));
-        let Some((outer, rest)) = around else { return Ok(Way::FromRoot(path.to_owned())) };
-        let (inner, whole) = (root.of_mount(&outer.tree)?, Path::new("/").join(rest));
-        match inner.open_plain(&whole, OFlags::PATH) {
-            Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
-            _ => return Ok(Way::Within(inner, whole)),
-        }
-        match outer.source.as_deref().is_some_and(is_hosts_own) {
-            true => Ok(Way::FromRoot(path.to_owned())),
-            false => outer.follow(root, inner, rest),
-        }
-    }
-
-    /// To be called with the place that the path has led to. A mount that is there is hidden from now on, as when both
-    /// /run and /var/run are asked for.
-    ///
-    /// # Errors
-    /// It is the root itself: the command would not see what is mounted there, and an exec nothing but.
-    pub(super) fn cover(&mut self, root: &Root, target: impl AsFd) -> io::Result<()> {
-        let target = identity(target)?;
-        self.outers.retain(|outer| outer.identity != target);
-        match target == identity(root)? {
-            true => Err(io::Error::other("by the image's links that is the root itself")),
-            false => Ok(()),
-        }
-    }
-
-    /// Notes a tree that has been attached at a path.
-    pub(super) fn add(
-        &mut self,
-        source: Option<&Path>,
-        path: &Path,
-        tree: &OwnedFd,
-    ) -> io::Result<()> {
-        self.outers.push(Outer {
-            path: path.to_owned(),
-            identity: identity(tree)?,
-            tree: tree.try_clone()?,
-            source: source.map(Path::to_owned),
-        });
-        Ok(())
-    }
+/// The target of a link that is in a place. A `..` after a name stays: that may be a link.
+fn from_root(place: &Path, target: &Path) -> PathBuf {
+    let ups = target.components().take_while(|part| *part == Component::ParentDir).count();
+    let from = place.ancestors().nth(ups).unwrap_or(Path::new("/"));
+    from.join(target.components().skip(ups).collect::<PathBuf>())
 }
 
 fn identity(opened: impl AsFd) -> io::Result<Identity> {

@@ -26,6 +26,9 @@ pub struct LogEntry {
     pub line: Vec<u8>,
     /// It had none: nothing more came, or the rest is in the next entry.
     pub unfinished: bool,
+    /// What this run of the container had written before to standard output and error, each as lines that have ended and
+    /// bytes of the next. Only where earlier entries may be gone: at the head of a file, and after a full disk.
+    pub after: Option<[[u64; 2]; 2]>,
 }
 
 /// Which part of a log to read.
@@ -46,6 +49,7 @@ struct Line {
     log: String,
     stream: String,
     time: String,
+    after: Option<[[u64; 2]; 2]>,
 }
 
 /// A place in a log. What it has yet to read is not deleted, unless it reads nothing for ten
@@ -146,7 +150,8 @@ impl LogReader {
                     next.as_ref().and_then(|next| next.time.checked_sub(Duration::from_nanos(1)));
                 let time = before.unwrap_or_else(SystemTime::now);
                 let line = MISSED.to_vec();
-                self.ahead.push_back(LogEntry { time, stderr: true, line, unfinished: false });
+                let note = LogEntry { time, stderr: true, line, unfinished: false, after: None };
+                self.ahead.push_back(note);
                 self.ahead.extend(next);
             }
             return Ok(true);
@@ -182,5 +187,5 @@ fn parse(line: &[u8]) -> Option<LogEntry> {
     let mut text = line.log.into_bytes();
     let unfinished = text.pop_if(|last| *last == b'\n').is_none();
     let (time, stderr) = (time::parse(&line.time)?, line.stream == "stderr");
-    Some(LogEntry { time, stderr, line: text, unfinished })
+    Some(LogEntry { time, stderr, line: text, unfinished, after: line.after })
 }

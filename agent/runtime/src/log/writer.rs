@@ -43,6 +43,10 @@ pub(crate) struct Writer {
     held_since: Option<Instant>,
     entry: Vec<u8>,
     dropped: u64,
+    /// Of standard output and error: lines that have ended, and bytes of the next.
+    written: [[u64; 2]; 2],
+    /// The entries before the next may be gone when that is read, so it says what was written before it.
+    is_after_break: bool,
 }
 
 impl Writer {
@@ -60,6 +64,8 @@ impl Writer {
             held_since: None,
             entry: Vec::new(),
             dropped: 0,
+            written: Default::default(),
+            is_after_break: false,
         })
     }
 
@@ -79,14 +85,19 @@ impl Writer {
     pub(crate) fn append(&mut self, stream: Stream, line: &[u8], now: &str) {
         if self.dropped > 0 {
             let note = format!("{} log lines were lost: no space on the disk\n", self.dropped);
-            if !self.put(Stream::Stderr, note.as_bytes(), now) {
-                self.dropped += 1;
-                return;
+            if self.put(Stream::Stderr, note.as_bytes(), now) {
+                self.dropped = 0;
             }
-            self.dropped = 0;
+            self.is_after_break = true;
         }
-        if !self.put(stream, line, now) {
+        if self.dropped > 0 || !self.put(stream, line, now) {
             self.dropped += 1;
+            self.is_after_break = true;
+        }
+        let [lines, bytes] = &mut self.written[stream as usize];
+        match line.ends_with(b"\n") {
+            true => (*lines, *bytes) = (*lines + 1, 0),
+            false => *bytes += line.len() as u64,
         }
     }
 
@@ -102,6 +113,12 @@ impl Writer {
         self.entry.extend_from_slice(b"\"}\n");
         if self.size > 0 && self.size + self.entry.len() as u64 > self.max_size {
             self.rotate();
+        }
+        if std::mem::take(&mut self.is_after_break) {
+            let [[out, out_bytes], [err, err_bytes]] = self.written;
+            let field = format!(",\"after\":[[{out},{out_bytes}],[{err},{err_bytes}]]}}\n");
+            self.entry.truncate(self.entry.len() - b"}\n".len());
+            self.entry.extend_from_slice(field.as_bytes());
         }
         if self.file.is_none() {
             self.file = append(&self.path).ok();
@@ -145,6 +162,7 @@ impl Writer {
         self.file = append(&self.path).ok();
         self.files += 1;
         self.size = 0;
+        self.is_after_break = true;
     }
 }
 

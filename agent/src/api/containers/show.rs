@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 
 use crate::api::size;
 use crate::container;
-use crate::node::Node;
+use crate::node::{Node, is_by_name};
 use crate::serve::Caller;
 use crate::single::{self, Attached, Single, Singles, shown_ports};
 use crate::task;
@@ -382,6 +382,7 @@ fn mounts(
         let source = name.as_ref().map(|name| node.volumes.mountpoint(name).display().to_string());
         ContainerMountInfo {
             r#type: kind.to_owned(),
+            by_name: name.is_some() && is_by_name(&mount),
             source: source.unwrap_or(mount.source),
             target: mount.target,
             read_only: mount.read_only,

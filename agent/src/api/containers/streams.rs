@@ -64,6 +64,7 @@ pub(super) async fn logs(
             Target::Task(_) => node.runtime.exists(&id),
         }
     };
+    let place = |[lines, bytes]: [u64; 2]| shoal_proto::v1::StreamPlace { lines, bytes };
     Ok(Box::pin(async_stream::stream! {
         loop {
             // Asked first: what is written before the end is read after it.
@@ -80,6 +81,7 @@ pub(super) async fn logs(
                         .into(),
                         line: entry.line,
                         unfinished: entry.unfinished,
+                        after: entry.after.into_iter().flatten().map(place).collect(),
                         node_id: node.id.to_string(),
                         ..LogEntry::default()
                     }),

@@ -107,8 +107,7 @@ impl Volumes {
             return Ok(());
         }
         let _changing = self.changing();
-        let is_guest = !mount.source.is_empty() && !mount.taken_over;
-        self.write_user(name, container, if is_guest { GUEST } else { "" })
+        self.write_user(name, container, if is_by_name(mount) { GUEST } else { "" })
     }
 
     fn write_user(&self, name: &str, container: &str, note: &str) -> io::Result<()> {
@@ -157,6 +156,11 @@ impl Volumes {
 
 pub(super) fn is_anonymous(name: &str) -> bool {
     Volumes::owner(name).is_some()
+}
+
+/// Whether a volume was asked for by its name: not made for the container, nor taken over from one that it was made for.
+pub(crate) fn is_by_name(mount: &Mount) -> bool {
+    !mount.source.is_empty() && !mount.taken_over
 }
 
 #[cfg(test)]

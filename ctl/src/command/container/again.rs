@@ -20,12 +20,21 @@ use super::session::Input;
 use crate::resume::{RETRY, ask_again, is_over};
 
 /// How far a stream was shown.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     /// Lines that have ended.
-    lines: usize,
+    lines: u64,
     /// Bytes of the next.
-    bytes: usize,
+    bytes: u64,
+}
+
+impl Place {
+    fn after(self, entry: &LogEntry) -> Self {
+        match entry.unfinished {
+            true => Self { bytes: self.bytes + entry.line.len() as u64, ..self },
+            false => Self { lines: self.lines + 1, bytes: 0 },
+        }
+    }
 }
 
 /// A container that somebody is attached to, with what was shown of its output: where to go on in its log.
@@ -35,7 +44,9 @@ pub(super) struct Attached<'a> {
     last: Timestamp,
     /// Standard output and error.
     shown: [Place; 2],
-    /// The log has not had all that it wrote meanwhile, or not as it was written.
+    /// That counts from the beginning of its run, as the log does.
+    from_start: bool,
+    /// The log may not have had all that it wrote meanwhile, or not as it was written.
     has_gap: bool,
 }
 
@@ -52,10 +63,10 @@ fn order(time: &Timestamp) -> (i64, i32) {
 }
 
 impl<'a> Attached<'a> {
-    /// What it writes from now on is shown.
-    pub(super) fn new(container: &'a str) -> Self {
-        let now = timestamp(SystemTime::now());
-        Self { container, since: now, last: now, shown: Default::default(), has_gap: false }
+    /// What it writes from now on is shown. `from_start`: it does not run yet.
+    pub(super) fn new(container: &'a str, from_start: bool) -> Self {
+        let (now, shown) = (timestamp(SystemTime::now()), Default::default());
+        Self { container, since: now, last: now, shown, from_start, has_gap: false }
     }
 
     /// Notes what was shown of a stream.
@@ -63,29 +74,43 @@ impl<'a> Attached<'a> {
         self.last = timestamp(SystemTime::now());
         let place = &mut self.shown[stream as usize];
         let mut lines = bytes.split(|byte| *byte == b'\n');
-        let last = lines.next_back().unwrap_or_default().len();
-        match lines.count() {
+        let last = lines.next_back().unwrap_or_default().len() as u64;
+        match lines.count() as u64 {
             0 => place.bytes += last,
             ended => *place = Place { lines: place.lines + ended, bytes: last },
         }
     }
 
-    /// What was not shown yet of a line of the log. `passed` counts its lines from the beginning.
-    fn rest<'e>(&mut self, entry: &'e LogEntry, passed: &mut [usize; 2]) -> Option<&'e [u8]> {
-        let stream = entry.stream() as usize;
-        let time = entry.time.unwrap_or_default();
-        passed[stream] += 1;
-        let place = &mut self.shown[stream];
-        // What is newer than all that has come was not shown, though older lines are gone from the log.
-        if order(&time) <= order(&self.last) && passed[stream] <= place.lines {
-            return None;
+    /// What was not shown yet of an entry of the log. `passed`: how far the entries before it have come; none for the first.
+    fn rest<'e>(
+        &mut self,
+        entry: &'e LogEntry,
+        passed: &mut Option<[Place; 2]>,
+    ) -> Option<&'e [u8]> {
+        if let [out, err] = &entry.after[..] {
+            let after = [out, err].map(|one| Place { lines: one.lines, bytes: one.bytes });
+            if self.from_start {
+                self.has_gap |= after.iter().zip(&self.shown).any(|(after, shown)| after > shown);
+                *passed = Some(after);
+            }
+            // Who has come later does not know how much was before him.
+            self.has_gap |= passed.is_none();
         }
-        let begun = place.bytes.min(entry.line.len());
-        *place = Place { lines: place.lines + 1, bytes: 0 };
+        let stream = entry.stream() as usize;
+        let (passed, shown) =
+            (&mut passed.get_or_insert_default()[stream], &mut self.shown[stream]);
+        let from = std::mem::replace(passed, passed.after(entry));
+        let time = entry.time.unwrap_or_default();
+        // What is newer than all that has come was not shown, however it is counted.
         if order(&time) > order(&self.last) {
             self.last = time;
+        } else if passed <= shown {
+            return None;
         }
-        Some(&entry.line[begun..])
+        let begun =
+            if from.lines == shown.lines { shown.bytes.saturating_sub(from.bytes) } else { 0 };
+        *shown = (*passed).max(*shown);
+        Some(entry.line.get(begun as usize..).unwrap_or_default())
     }
 
     /// Goes on where the connection has ended: with the container's terminal, where it has one; else with its
@@ -115,7 +140,8 @@ impl<'a> Attached<'a> {
         }
         let code = exit_code(client, self.container, true).await?;
         if self.has_gap {
-            let words = "the agent was stopped meanwhile, and the output since then is not whole";
+            let words =
+                "the agent was stopped meanwhile, and the output since then may not be whole";
             // Who takes it for a result must not take it for a good one.
             if code == 0 && !io::stdout().is_terminal() {
                 anyhow::bail!("{words}; the command has ended with 0");
@@ -148,14 +174,14 @@ impl<'a> Attached<'a> {
             }
             Err(status) => return Err(status.into()),
         };
-        let mut passed = [0; 2];
+        let mut passed = None;
         loop {
             match entries.message().await {
                 Ok(Some(entry)) => {
                     if let Some(rest) = self.rest(&entry, &mut passed) {
                         // A log has U+FFFD for what is no text.
                         self.has_gap |= rest.windows(3).any(|one| one == "\u{fffd}".as_bytes());
-                        print(entry.stream(), rest)?;
+                        print(&entry, rest)?;
                     }
                 }
                 Ok(None) => return Ok(until.is_some() || has_ended(client, self.container).await?),
@@ -166,13 +192,15 @@ impl<'a> Attached<'a> {
     }
 }
 
-fn print(stream: LogStream, line: &[u8]) -> io::Result<()> {
+fn print(entry: &LogEntry, rest: &[u8]) -> io::Result<()> {
     let write = |to: &mut dyn Write| {
-        to.write_all(line)?;
-        to.write_all(b"\n")?;
+        to.write_all(rest)?;
+        if !entry.unfinished {
+            to.write_all(b"\n")?;
+        }
         to.flush()
     };
-    match stream {
+    match entry.stream() {
         LogStream::Stdout => write(&mut io::stdout()),
         LogStream::Stderr => write(&mut io::stderr()),
     }
@@ -195,6 +223,8 @@ pub(super) async fn exit_code(
 
 #[cfg(test)]
 mod tests {
+    use shoal_proto::v1::StreamPlace;
+
     use super::*;
 
     fn entry(seconds: i64, line: &str) -> LogEntry {
@@ -202,22 +232,47 @@ mod tests {
         LogEntry { time, line: line.as_bytes().to_vec(), ..LogEntry::default() }
     }
 
-    #[test]
-    fn the_log_goes_on_where_the_stream_has_ended() {
-        let mut attached = Attached::new("a");
+    fn show(attached: &mut Attached<'_>, log: &[LogEntry]) -> Vec<String> {
+        let mut passed = None;
+        let rests = log.iter().filter_map(|entry| attached.rest(entry, &mut passed));
+        rests.map(|rest| String::from_utf8_lossy(rest).into_owned()).collect()
+    }
+
+    /// It has been shown two lines and a half, by the third second.
+    fn attached(from_start: bool) -> Attached<'static> {
+        let mut attached = Attached::new("a", from_start);
         attached.note(LogStream::Stdout, b"one\ntwo\nth");
         attached.note(LogStream::Stdout, b"re");
         attached.note(LogStream::Stderr, b"other\n");
         attached.last = Timestamp { seconds: 3, nanos: 0 };
-        let lines = [entry(1, "one"), entry(2, "two"), entry(3, "three"), entry(3, "four")];
-        let mut show = |lines: &[LogEntry]| {
-            let mut passed = [0; 2];
-            let rests = lines.iter().filter_map(|line| attached.rest(line, &mut passed));
-            rests.map(|rest| String::from_utf8_lossy(rest).into_owned()).collect::<Vec<_>>()
+        attached
+    }
+
+    #[test]
+    fn the_log_goes_on_where_the_stream_has_ended() {
+        let mut attached = attached(true);
+        let piece = LogEntry { unfinished: true, ..entry(2, "thr") };
+        let log = [entry(1, "one"), entry(2, "two"), piece, entry(3, "ee"), entry(3, "four")];
+        assert_eq!(show(&mut attached, &log), ["e", "four"]);
+        assert_eq!(show(&mut attached, &log), [""; 0], "and each once");
+        assert!(!attached.has_gap);
+    }
+
+    #[test]
+    fn lines_that_have_rotated_away_are_a_gap_unless_they_were_shown() {
+        let head = |out, err, line| {
+            let after = [out, err].map(|lines| StreamPlace { lines, bytes: 0 }).to_vec();
+            [LogEntry { after, ..entry(2, line) }]
         };
-        assert_eq!(show(&lines), ["e", "four"]);
-        assert_eq!(show(&lines), [""; 0], "and each once");
-        // The oldest have gone meanwhile.
-        assert_eq!(show(&[entry(3, "four"), entry(5, "five")]), ["five"]);
+        for (from_start, log, rest, has_gap) in [
+            (true, head(2, 1, "three"), &["e"][..], false),
+            (true, head(3, 1, "four"), &["four"], true),
+            (true, head(2, 2, "three"), &["e"], true),
+            (false, head(9, 0, "two"), &[], true),
+        ] {
+            let mut attached = attached(from_start);
+            assert_eq!(show(&mut attached, &log), rest);
+            assert_eq!(attached.has_gap, has_gap, "{log:?}");
+        }
     }
 }

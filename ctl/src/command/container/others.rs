@@ -87,7 +87,7 @@ fn mount(theirs: ContainerMountInfo, read_only: bool) -> Option<Mount> {
             .unwrap_or_default(),
         // It is as the other has it, also when that is empty.
         no_copy: true,
-        taken_over: true,
+        taken_over: !theirs.by_name,
         ..Mount::default()
     })
 }
@@ -106,9 +106,11 @@ mod tests {
             read_only: false,
             subpath: "part".to_owned(),
             recursive: "disabled".to_owned(),
+            by_name: true,
         };
         let volume = mount(theirs("volume"), false).unwrap();
         assert_eq!((volume.source.as_str(), volume.no_copy), ("data", true));
+        assert!(!volume.taken_over, "what does not go with the other does not go with this");
         let bind = mount(theirs("bind"), true).unwrap();
         assert_eq!((bind.source.as_str(), bind.read_only), ("/srv", true));
         assert_eq!((&*volume.subpath, &*bind.recursive), ("part", "disabled"), "and no more");

@@ -191,7 +191,7 @@ pub(super) async fn attach_to(
     session: &Session<'_>,
     start: bool,
 ) -> anyhow::Result<Ended> {
-    let attached = Attached::new(id);
+    let attached = Attached::new(id, start);
     let caught = session.catch_signals()?;
     let (output, input) = open(&mut client.containers, id, session.stdin, start).await?;
     session.hold(client, output, input, caught, Some(attached)).await

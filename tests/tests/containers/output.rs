@@ -1,0 +1,98 @@
+//! Who is attached to a container gets all that it writes, or is told that he has not.
+
+use std::fs;
+use std::io::Read;
+use std::process::{Child, Command, Stdio};
+
+use shoal_tests::{Agent, binary, skip, turn, until};
+
+use super::start;
+
+fn spawn(agent: &Agent, args: &[&str]) -> Child {
+    let mut ctl = Command::new(binary("ctl"));
+    ctl.args(["--host", &format!("unix://{}", agent.socket().display())]).args(args);
+    ctl.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+/// As `ctl run db dump | ssh backup`, where that asks for a password.
+#[test]
+fn who_runs_a_container_gets_all_of_its_output_however_long_he_waits() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let dump = |name, size| {
+        spawn(
+            &agent,
+            &[
+                "run",
+                "--name",
+                name,
+                "--log-driver",
+                "none",
+                "busybox",
+                "head",
+                "-c",
+                size,
+                "/dev/urandom",
+            ],
+        )
+    };
+    let (large, killed) = (dump("large", "30000000"), dump("killed", "30000000"));
+    agent.must(&[
+        "run",
+        "-d",
+        "--name",
+        "loud",
+        "--log-driver",
+        "none",
+        "busybox",
+        "cat",
+        "/dev/zero",
+    ]);
+    let onlooker = spawn(&agent, &["attach", "loud"]);
+    // Longer than an onlooker is waited for.
+    std::thread::sleep(std::time::Duration::from_secs(15));
+    agent.must(&["kill", "killed", "loud"]);
+    let [large, killed, onlooker] =
+        [large, killed, onlooker].map(|one| one.wait_with_output().unwrap());
+    assert_eq!((large.status.code(), large.stdout.len()), (Some(0), 30_000_000));
+    assert_eq!(killed.status.code(), Some(137));
+    // On a busy host it may not have been behind for so long yet.
+    let is_told = String::from_utf8_lossy(&onlooker.stderr).contains("too slowly");
+    assert!(is_told || onlooker.status.code() == Some(137), "{:?}", onlooker.status);
+}
+
+#[test]
+fn output_goes_on_after_the_agent_unless_the_log_has_rotated_past_it() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = start();
+    let seen = agent.dir().join("seen");
+    fs::create_dir(&seen).unwrap();
+    let mount = format!("{}:/seen", seen.display());
+    // The log has room for some 50 lines.
+    let run = |name: &str, last: u32| {
+        let script = format!(
+            "seq 1000 1999; until test -e /seen/go; do sleep 0.1; done; seq 2000 {last}; printf end; touch /seen/{name}"
+        );
+        let log = ["--log-opt", "max-size=2k", "--log-opt", "max-file=2"];
+        let args = [&["run", "-v", &mount][..], &log, &["busybox", "sh", "-c", &script]];
+        let mut client = spawn(&agent, &args.concat());
+        client.stdout.as_mut().unwrap().read_exact(&mut [0; 5000]).unwrap();
+        client
+    };
+    let clients = [run("few", 2002), run("many", 2999)];
+    agent.end("-9");
+    fs::write(seen.join("go"), "").unwrap();
+    let have_ended = || ["few", "many"].iter().all(|name| seen.join(name).exists());
+    until("they have written all", have_ended, |ended| *ended);
+    agent.restart();
+    let [few, many] = clients.map(|client| client.wait_with_output().unwrap());
+    assert_eq!((few.status.code(), &few.stdout[..]), (Some(0), &b"2000\n2001\n2002\nend"[..]));
+    assert_eq!(many.status.code(), Some(125), "{many:?}");
+    assert!(many.stdout.ends_with(b"2999\nend"), "{many:?}");
+}
