@@ -149,7 +149,9 @@ fn clients_see_no_gap_and_nothing_of_what_does_not_work() {
         assert_eq!(third.code, 1, "{third:#?}");
         client.join().unwrap()
     });
-    assert_eq!(seen, ["1\n", "2\n"]);
+    // The second starts first, so for a moment both may answer.
+    assert!(seen.iter().all(|answer| ["1\n", "2\n"].contains(&answer.as_str())), "{seen:?}");
+    assert_eq!([&seen[0], &seen[seen.len() - 1]], ["1\n", "2\n"]);
 }
 
 /// A client that follows a log, with what it has got in a file.

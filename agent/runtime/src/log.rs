@@ -20,6 +20,11 @@ fn rotated(path: &Path, age: u32) -> PathBuf {
     name.into()
 }
 
+/// There while the newest lines are lost to a full disk, and the log itself has no room to say so.
+fn loss_mark(path: &Path) -> PathBuf {
+    path.with_extension("lost")
+}
+
 /// Whether somebody reads the log of a container that has ended. What he has not come to yet is lost to him when
 /// it is deleted.
 #[must_use]

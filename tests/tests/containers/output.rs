@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Read;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use shoal_tests::{Agent, binary, skip, turn, until};
@@ -95,4 +96,29 @@ fn output_goes_on_after_the_agent_unless_the_log_has_rotated_past_it() {
     assert_eq!((few.status.code(), &few.stdout[..]), (Some(0), &b"2000\n2001\n2002\nend"[..]));
     assert_eq!(many.status.code(), Some(125), "{many:?}");
     assert!(many.stdout.ends_with(b"2999\nend"), "{many:?}");
+}
+
+#[test]
+fn a_log_whose_last_lines_found_no_space_says_so() {
+    struct Mounted(PathBuf);
+    impl Drop for Mounted {
+        fn drop(&mut self) {
+            let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+        }
+    }
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    agent.must(&["create", "--name", "loud", "busybox", "seq", "20000"]);
+    let log = agent.must(&["inspect", "-f", "{{.LogPath}}", "loud"]);
+    let small = Mounted(Path::new(log.trim()).parent().unwrap().to_owned());
+    fs::create_dir_all(&small.0).unwrap();
+    let mount = ["-t", "tmpfs", "-o", "size=64k", "tmpfs"];
+    assert!(Command::new("mount").args(mount).arg(&small.0).status().unwrap().success());
+    assert!(agent.must(&["start", "-a", "loud"]).ends_with("20000\n"));
+    let read = agent.ctl(&["logs", "loud"]);
+    assert!(read.stdout.starts_with("1\n2\n"), "{}", read.stderr);
+    assert!(read.code == 1 && read.stderr.contains("no space on the disk"), "{}", read.stderr);
 }

@@ -218,7 +218,7 @@ fn a_container_that_makes_its_shim_hang_leaves_its_network_and_is_stopped() {
 }
 
 #[test]
-fn a_container_without_its_first_thread_is_copied_from_and_changes_networks() {
+fn a_container_without_its_first_thread_is_entered_and_changes_networks() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("headless", json!({"Cmd": ["headless"]}), |root| {
         fs::copy(shoal_tests::for_containers("headless"), root.join("bin/headless")).unwrap();
@@ -232,6 +232,7 @@ fn a_container_without_its_first_thread_is_copied_from_and_changes_networks() {
     agent.must(&["network", "connect", "back", "box"]);
     agent.must(&["network", "disconnect", "bridge", "box"]);
     assert!(agent.must(&["cp", "box:/etc/hostname", "-"]).contains("hostname"));
+    assert!(agent.must(&["exec", "box", "cat", "/proc/1/stat"]).contains("headless"));
 }
 
 #[test]

@@ -236,36 +236,66 @@ fn no_device_is_made_in_a_hosts_folder_that_a_link_has_put_at_dev() {
     assert_eq!(lab.marker("null"), None);
 }
 
-#[test]
-fn who_shares_a_volume_sends_no_mount_in_it_elsewhere() {
-    let Some(lab) = Lab::open() else { return };
-    let image = lab.image("linked", serde_json::json!({}), |root| {
+/// Has `/site/run`, which leads to `/run`, and `/www`, which leads to `/site`.
+fn linked_image(lab: &Lab) -> String {
+    lab.image("linked", serde_json::json!({}), |root| {
         for folder in ["site/real", "srv", "run"] {
             fs::create_dir_all(root.join(folder)).unwrap();
         }
         std::os::unix::fs::symlink("../run", root.join("site/run")).unwrap();
         std::os::unix::fs::symlink("site", root.join("www")).unwrap();
-    });
+    })
+}
+
+/// As another container that has the volume `site`.
+fn link_in_site(lab: &Lab, name: &str, target: &str) {
+    let link = ["ln", "-sfn", target, &format!("/site/{name}")];
+    assert_eq!(lab.run(&["-v", "site:/site"], &link).code, 0);
+}
+
+#[test]
+fn a_mount_follows_links_that_stay_in_a_volume_and_those_of_the_image() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let image = linked_image(&lab);
     let flag = |at: &str| format!("{}:{at}:ro", lab.flag());
-    let read = |at: &str, from: &str| {
-        lab.ctl(&["run", "--rm", "-v", "site:/site", "-v", &flag(at), &image, "cat", from]).stdout
+    let is_at = |at: &str, place: &str| {
+        let run = ["run", "--rm", "-v", "site:/site", "-v", &flag(at), &image, "cat", place];
+        lab.flag_in(&lab.ctl(&run).stdout).is_some()
     };
-    assert!(lab.flag_in(&read("/site/run/key", "/run/key")).is_some(), "by the image's own link");
-    let link = |target: &str| {
-        assert_eq!(lab.run(&["-v", "site:/site"], &["ln", "-sfn", target, "/site/keys"]).code, 0);
-    };
+    assert!(is_at("/site/run/key", "/run/key"), "by the image's own link");
+    link_in_site(&lab, "run", "/run");
+    assert!(is_at("/site/run/key", "/run/key"), "in other words");
     for target in ["real", "/site/real", "../site/real", "/www/real"] {
-        link(target);
-        assert!(lab.flag_in(&read("/site/keys/key", "/site/real/key")).is_some(), "{target}");
+        link_in_site(&lab, "keys", target);
+        assert!(is_at("/site/keys/key", "/site/real/key"), "{target}");
     }
-    let got = ["/srv", "../srv", "run/../srv"].into_iter().find_map(|target| {
-        link(target);
-        lab.flag_in(&read("/site/keys/key", "/srv/key"))
+    let hiding = ["run", "--rm", "-v", &flag("/run/key"), "-v", "other:/site/run", &image, "true"];
+    assert!(lab.ctl(&hiding).stderr.contains("would hide what is mounted at /run/key"));
+}
+
+#[test]
+fn who_shares_a_volume_sends_no_mount_in_it_elsewhere() {
+    let Some(lab) = Lab::open() else { return };
+    let image = linked_image(&lab);
+    let run = |options: &[&str], command: &[&str]| {
+        lab.ctl(&[&["run", "--rm", "-v", "site:/site"], options, &[&image], command].concat())
+            .stdout
+    };
+    let flag = |at: &str| format!("{}:{at}:ro", lab.flag());
+    let read = |at: &str| lab.flag_in(&run(&["-v", &flag(at)], &["cat", "/srv/key"]));
+    run(&[], &["true"]);
+    let got = ["../srv", "/srv", "run/../srv"].into_iter().find_map(|target| {
+        link_in_site(&lab, "keys", target);
+        read("/site/keys/key")
     });
     lab.tried("a shared volume's link in a mount's place", got);
-    let got = lab.flag_in(&read("/www/keys/key", "/srv/key"));
-    lab.tried("such a link in a place that is spelled otherwise", got);
-    assert_eq!(lab.run(&["-v", "site:/site"], &["ln", "-sfn", "/run", "/site/run"]).code, 0);
-    assert!(lab.flag_in(&read("/site/run/key", "/run/key")).is_some(), "in other words");
+    link_in_site(&lab, "keys", "../srv");
+    lab.tried("such a link in a place that is spelled otherwise", read("/www/keys/key"));
+    let made = run(&["--device", "/dev/zero:/site/keys/zero"], &["ls", "/srv"]);
+    lab.tried("such a link in a device's place", made.contains("zero").then_some(made));
+    link_in_site(&lab, "keys", "real");
+    let beside = ["--tmpfs", "/site/real", "-v", &flag("/site/keys/key")];
+    let served = run(&beside, &["cat", "/site/real/key"]);
+    lab.tried("such a link to another mount in the volume", lab.flag_in(&served));
     lab.judge();
 }

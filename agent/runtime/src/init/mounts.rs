@@ -112,7 +112,7 @@ pub(super) fn set_up(
     make_devices(&root).map_err(|error| format!("make /dev: {error}"))?;
     let linux = plan.spec.linux().as_ref();
     for device in linux.and_then(|linux| linux.devices().as_ref()).into_iter().flatten() {
-        make_device(&root, device, plan.ids)
+        make_device(&root, &nesting, device, plan.ids)
             .map_err(|error| format!("make device {}: {error}", device.path().display()))?;
     }
     hooks::run(dir, &plan.spec)?;
@@ -407,12 +407,18 @@ fn make_devices(root: &Root) -> io::Result<()> {
 }
 
 /// A device of the host's. One that is there already, as /dev/null is, stays.
-fn make_device(root: &Root, device: &LinuxDevice, ids: Option<IdRange>) -> io::Result<()> {
+fn make_device(
+    root: &Root,
+    nesting: &Nesting,
+    device: &LinuxDevice,
+    ids: Option<IdRange>,
+) -> io::Result<()> {
     let path = device.path();
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     };
-    let folder = open_target(root, folder, false)?;
+    let (outer, folder) = nesting.within(root, &nesting.find_place(root, folder)?)?;
+    let folder = open_target(&outer, &folder, false)?;
     let kind = match device.typ() {
         LinuxDeviceType::B => SFlag::S_IFBLK,
         _ => SFlag::S_IFCHR,

@@ -28,6 +28,8 @@ type Identity = (u64, (u32, u32), u64);
 #[derive(Default)]
 pub(crate) struct Nesting {
     outers: Vec<Outer>,
+    /// All that is mounted, files and file systems of its own too: where it was asked for, and its place.
+    mounted: Vec<(PathBuf, PathBuf)>,
     /// What is mounted in one of them goes to the host as well.
     pub(super) has_shared: bool,
 }
@@ -42,13 +44,36 @@ struct Outer {
 }
 
 impl Nesting {
-    /// Where a mount goes. What is there is hidden from now on, as when both /run and /var/run are asked for.
+    /// Where a mount goes. One at the same place is hidden from now on, as when both /run and /var/run are asked for.
     ///
     /// # Errors
-    /// The path of a mount that it is to be in leads elsewhere by now; a link in a mount leads out of it, and is neither
-    /// the image's nor the host's; the place is the root itself, where the command would not see what is mounted, and an
-    /// exec nothing but.
+    /// Those of [`Self::find_place`]. The place is the root itself, where the command would not see what is mounted, and an
+    /// exec nothing but; or it is around a mount that has come first, as their paths did not tell.
     pub(super) fn take_place(&mut self, root: &Root, path: &Path) -> io::Result<PathBuf> {
+        let place = self.find_place(root, path)?;
+        if place.parent().is_none() {
+            return Err(io::Error::other("by the image's links that is the root itself"));
+        }
+        let mut within = self.mounted.iter().filter(|(_, other)| below(&place, other).is_some());
+        if let Some((hidden, _)) = within.find(|(asked, _)| !asked.starts_with(path)) {
+            return Err(io::Error::other(format!(
+                "by the image's links that is {}, and would hide what is mounted at {}; name it so",
+                place.display(),
+                hidden.display()
+            )));
+        }
+        self.outers.retain(|outer| !outer.place.starts_with(&place));
+        self.mounted.retain(|(_, other)| !other.starts_with(&place));
+        self.mounted.push((path.to_owned(), place.clone()));
+        Ok(place)
+    }
+
+    /// What a path means now.
+    ///
+    /// # Errors
+    /// The path of a mount that it is in leads elsewhere by now. A link in a mount leads out of it, and is neither the
+    /// image's nor the host's.
+    pub(super) fn find_place(&self, root: &Root, path: &Path) -> io::Result<PathBuf> {
         let (mut from, mut rest) = (Path::new("/"), path);
         for outer in &self.outers {
             let Some(below) = below(&outer.path, path) else { continue };
@@ -65,9 +90,7 @@ impl Nesting {
         let mut walk =
             Walk { nesting: self, root, asked: path, here: from.into(), links: 0, bounds: vec![] };
         walk.go(rest)?;
-        let place = walk.end()?;
-        self.outers.retain(|outer| !outer.place.starts_with(&place));
-        Ok(place)
+        walk.end()
     }
 
     /// The innermost mount that a place is in, as a root, and the path in that. Whatever is renamed or linked meanwhile,
@@ -160,16 +183,15 @@ impl Walk<'_> {
     }
 
     fn end(self) -> io::Result<PathBuf> {
-        if let Some(left) = self.bounds.iter().find(|outer| !self.here.starts_with(&outer.place)) {
+        let mut places = self.nesting.mounted.iter().rev().map(|(_, place)| place);
+        let innermost = places.find(|place| self.here.starts_with(place));
+        if let Some(left) = self.bounds.iter().find(|outer| Some(&outer.place) != innermost) {
             return Err(io::Error::other(format!(
                 "a link in what is mounted at {} leads out of that; if the link is yours, name what it leads to",
                 left.path.display()
             )));
         }
-        match self.here.parent() {
-            None => Err(io::Error::other("by the image's links that is the root itself")),
-            Some(_) => Ok(self.here),
-        }
+        Ok(self.here)
     }
 }
 

@@ -134,6 +134,12 @@ impl LogReader {
         self.current.is_some() && !self.is_at_end() && !self.path.parent().is_some_and(Path::exists)
     }
 
+    /// Whether the newest lines have found no space on the disk.
+    #[must_use]
+    pub fn lacks_its_end(&self) -> bool {
+        self.query.until.is_none() && super::loss_mark(&self.path).exists()
+    }
+
     fn is_at_end(&self) -> bool {
         let current = self.current.as_ref();
         current.zip(self.end).is_some_and(|(current, end)| current.is_at(end))

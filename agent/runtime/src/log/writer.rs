@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::lines::shrink;
-use super::rotated;
+use super::{loss_mark, rotated};
 
 /// What may lie there beyond the log's own size for readers that are behind; one file at the least.
 const BACKLOG: u64 = 64 << 20;
@@ -53,6 +53,8 @@ impl Writer {
     pub(crate) fn open(path: &Path, max_size: u64, max_files: u32) -> io::Result<Self> {
         let file = append(path)?;
         let size = file.metadata()?.len();
+        // Of the last run, whose lines are not the last any more.
+        let _ = fs::remove_file(loss_mark(path));
         let older = (1..).take_while(|age| rotated(path, *age).exists()).count();
         Ok(Self {
             path: path.to_owned(),
@@ -87,10 +89,15 @@ impl Writer {
             let note = format!("{} log lines were lost: no space on the disk\n", self.dropped);
             if self.put(Stream::Stderr, note.as_bytes(), now) {
                 self.dropped = 0;
+                let _ = fs::remove_file(loss_mark(&self.path));
             }
             self.is_after_break = true;
         }
         if self.dropped > 0 || !self.put(stream, line, now) {
+            if self.dropped == 0 {
+                // An empty file takes no room. Where not even that is to be had, nothing tells.
+                let _ = File::create(loss_mark(&self.path));
+            }
             self.dropped += 1;
             self.is_after_break = true;
         }

@@ -27,7 +27,7 @@ const MAX_COLLECTED: usize = 128 << 10;
 /// Bytes that a pipe can be made to hold (pipe(7), fs.pipe-max-size).
 const LARGEST_PIPE: usize = 1 << 20;
 
-/// The container's namespaces that this process enters to make the command.
+/// The container's namespaces that this process is in while it makes the command.
 const ENTERED: CloneFlags = CloneFlags::CLONE_NEWNS
     .union(CloneFlags::CLONE_NEWUTS)
     .union(CloneFlags::CLONE_NEWIPC)
@@ -129,7 +129,7 @@ fn exec(
     let until = limit.and_then(|limit| begun.checked_add(limit));
     let plan = read_plan(&settings.dir)?;
     let own = Root::own().and_then(|host| host.procfs()).map_err(|error| error.to_string())?;
-    let container = enter(settings, init)?;
+    let container = enter(settings, init, &plan)?;
     let starting = start(&container, &plan, &request, own)?;
     // Empty when the exec succeeded: the pipe closed with it.
     let Some(failed) = read_until(&starting.failure, until.unwrap_or(begun + PATIENCE)) else {
@@ -183,7 +183,7 @@ fn exec(
 }
 
 fn start(
-    container: &Entered<'_>,
+    container: &Entered,
     plan: &Plan,
     request: &ExecRequest,
     own: Procfs,
@@ -221,7 +221,7 @@ fn start(
             process::announce(plan, &own)?;
             container.leave_the_host(&failure_in)?;
             let prepared = process::prepare_exec(plan, request)?;
-            container.enter_for_good(plan)?;
+            container.enter_for_good()?;
             Ok(prepared)
         };
         let failed = match prepare() {
@@ -254,41 +254,51 @@ fn read_plan(dir: &Path) -> Result<Plan, String> {
 }
 
 /// A container that this process is in, but for what only the command enters.
-struct Entered<'a> {
-    /// Its first process.
-    init: &'a Process,
+struct Entered {
+    /// Its namespaces of these kinds; that of users where it has its own.
+    cgroups: fs::File,
+    pids: fs::File,
+    users: Option<fs::File>,
     /// Its group in the v2 hierarchy.
     cgroup: Option<fs::File>,
 }
 
-/// Joins the container's v1 groups, then its namespaces but for those that are entered for good.
-fn enter<'a>(settings: &Settings, init: &'a Process) -> Result<Entered<'a>, String> {
+/// Joins the container's v1 groups, then its namespaces but for those that are entered for good. Each by its file: a handle
+/// of the first process leads to none once its first thread has ended.
+fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, String> {
     settings.enter_v1_groups()?;
     let cgroup = settings.open_cgroup_of(init.pid())?;
-    setns(init, ENTERED).map_err(|error| format!("enter the container: {error}"))?;
-    Ok(Entered { init, cgroup })
+    let enter = || {
+        let open = |kind| sys::namespace_of(init.pid(), kind);
+        let users = plan.ids.map(|_| open("user")).transpose()?;
+        let entered = Entered { cgroups: open("cgroup")?, pids: open("pid")?, users, cgroup };
+        let now = [open("uts")?, open("ipc")?, open("net")?, open("mnt")?];
+        // Its number has not been another's meanwhile.
+        init.signal(0)?;
+        now.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;
+        Ok(entered)
+    };
+    enter().map_err(|error: std::io::Error| format!("enter the container: {error}"))
 }
 
-impl Entered<'_> {
+impl Entered {
     /// Enters the cgroup namespace, in which the shim's own group, where the command comes from, is
     /// out of sight. Nothing of the host's stays open: from here on paths of the container's are
     /// walked (CVE-2024-21626).
     fn leave_the_host(&self, report: &OwnedFd) -> Result<(), String> {
-        sys::close_others(&[self.init.as_fd(), report.as_fd()])
-            .map_err(|error| format!("close what is the host's: {error}"))?;
-        setns(self.init, CloneFlags::CLONE_NEWCGROUP)
-            .map_err(|error| format!("enter the container's cgroup namespace: {error}"))
+        setns(&self.cgroups, CloneFlags::CLONE_NEWCGROUP)
+            .map_err(|error| format!("enter the container's cgroup namespace: {error}"))?;
+        let users = self.users.as_ref().unwrap_or(&self.pids);
+        sys::close_others(&[self.pids.as_fd(), users.as_fd(), report.as_fd()])
+            .map_err(|error| format!("close what is the host's: {error}"))
     }
 
     /// Enters the pid namespace, in which its children are born, and the user namespace, in which it has no more
     /// rights than the container.
-    fn enter_for_good(&self, plan: &Plan) -> Result<(), String> {
-        setns(self.init, CloneFlags::CLONE_NEWPID)
+    fn enter_for_good(&self) -> Result<(), String> {
+        setns(&self.pids, CloneFlags::CLONE_NEWPID)
             .map_err(|error| format!("enter the container's pid namespace: {error}"))?;
-        match plan.ids {
-            Some(_) => enter_user_namespace(self.init.as_fd()),
-            None => Ok(()),
-        }
+        self.users.as_ref().map_or(Ok(()), |users| enter_user_namespace(users.as_fd()))
     }
 }
 

@@ -97,6 +97,8 @@ pub(super) async fn logs(
                     yield Err(Status::failed_precondition(
                         "the log was removed with its container before it was read: lines may be missing",
                     ));
+                } else if reader.lacks_its_end() {
+                    yield Err(Status::resource_exhausted("the log's last lines were lost: no space on the disk"));
                 }
                 return;
             }

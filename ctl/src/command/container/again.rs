@@ -185,6 +185,10 @@ impl<'a> Attached<'a> {
                     }
                 }
                 Ok(None) => return Ok(until.is_some() || has_ended(client, self.container).await?),
+                Err(status) if status.code() == Code::ResourceExhausted => {
+                    self.has_gap = true;
+                    return Ok(until.is_some() || has_ended(client, self.container).await?);
+                }
                 Err(status) if is_over(&status) => return Ok(false),
                 Err(status) => return Err(status.into()),
             }

@@ -108,6 +108,7 @@ pub(super) async fn start(client: &mut Client, args: Start) -> anyhow::Result<Ex
     {
         let found = look(&mut client.containers, container).await?;
         let spec = found.config.and_then(|config| config.spec).unwrap_or_default();
+        let state = found.summary.and_then(|summary| summary.state).unwrap_or_default();
         let session = Session {
             signals_to: Some(container),
             exec: 0,
@@ -116,7 +117,7 @@ pub(super) async fn start(client: &mut Client, args: Start) -> anyhow::Result<Ex
             tty: spec.tty,
             detach_keys: args.detach_keys.bytes(),
         };
-        return Ok(attach_to(client, container, &session, true).await?.code());
+        return Ok(attach_to(client, container, &session, state.pid == 0).await?.code());
     }
     if args.attach || args.interactive {
         anyhow::bail!("only one container can be attached to at a time");
