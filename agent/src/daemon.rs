@@ -313,6 +313,13 @@ fn open_payloads(config: &Config) -> anyhow::Result<Payloads> {
     Payloads::open(config.run_dir.join("payloads")).context("can't make the tmpfs for secrets")
 }
 
+/// One may be installed while containers run.
+async fn follow_emulators() {
+    while tokio::task::spawn_blocking(shoal_runtime::protect_emulators).await.is_ok() {
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    }
+}
+
 /// What makes containers and their network.
 async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     let instance = config.instance();
@@ -322,6 +329,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     };
     let runtime =
         Runtime::open(RuntimeConfig { run_dir: config.run_dir.join("containers"), cgroup_parent })?;
+    tokio::spawn(follow_emulators());
     let network = Engine::open(EngineConfig {
         instance,
         state_dir: config.run_dir.join("network"),

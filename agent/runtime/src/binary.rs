@@ -2,13 +2,16 @@
 //! nor a container that reaches for it changes what runs (CVE-2019-5736).
 //!
 //! A container finds it at /proc/1/exe of its init, and as /proc/self/exe when an image's loader is run by it.
-//! It is alone on a file system that is read-only, for whoever gets there. Seals would not do: they leave a
+//! Its libraries are copies too, which that init has mapped (/proc/1/map_files).
+//! They are alone on a file system that is read-only, for whoever gets there. Seals would not do: they leave a
 //! file's access list alone, and by that the right to execute it.
 
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::mount::{
@@ -17,8 +20,9 @@ use rustix::mount::{
 };
 
 use crate::error::RuntimeError;
+use crate::shim::NAME;
+use crate::sys;
 
-const NAME: &str = "shoal-shim";
 /// For the host's root alone, who may execute only what anybody may.
 const RIGHTS: Mode = Mode::RUSR.union(Mode::XUSR);
 /// Bytes above which a program, such as an unoptimised one, is copied to huge pages: that takes a third of the time.
@@ -27,7 +31,9 @@ const LARGE: u64 = 64 << 20;
 pub(crate) struct Binary {
     program: OwnedFd,
     /// Attached nowhere, and there as long as this is open.
-    _mount: OwnedFd,
+    mount: OwnedFd,
+    /// The name of the dynamic loader in it; none for a program that needs none.
+    loader: Option<OsString>,
 }
 
 impl Binary {
@@ -44,19 +50,36 @@ impl Binary {
             let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
             let mount = fsmount(&system, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?;
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
-            let mut file = File::from(openat(&mount, NAME, flags, RIGHTS)?);
-            io::copy(&mut own, &mut file)?;
-            drop(file);
+            let put = |name: &OsStr, from: &mut File| {
+                io::copy(from, &mut File::from(openat(&mount, name, flags, RIGHTS)?))
+            };
+            put(NAME.as_ref(), &mut own)?;
+            let mut loader = None;
+            for library in sys::libraries() {
+                let name = library.path.file_name().unwrap_or_default();
+                put(name, &mut File::open(&library.path)?)?;
+                loader = loader.or(library.is_loader.then(|| name.to_owned()));
+            }
             // The file system and not the mount: copies of that can be made with other rights.
             fsconfig_set_flag(&system, "ro")?;
             fsconfig_reconfigure(&system)?;
             let program = openat(&mount, NAME, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-            Ok(Self { program, _mount: mount })
+            Ok(Self { program, mount, loader })
         };
         copy().map_err(RuntimeError::io("copy", path))
     }
 
-    /// What to execute.
+    /// Runs it with the copies of its libraries. Its own first argument is its path then, whose last name is a shim's.
+    pub(crate) fn command(&self) -> Command {
+        let Some(loader) = &self.loader else { return Command::new(self.path()) };
+        // The loader reads it when the descriptors that it was started by are closed.
+        let folder = format!("/proc/{}/fd/{}", std::process::id(), self.mount.as_raw_fd());
+        let mut command = Command::new(Path::new(&folder).join(loader));
+        command.args(["--library-path", &folder, &format!("{folder}/{NAME}")]);
+        command
+    }
+
+    /// What to execute, with the host's libraries: for what no container sees.
     pub(crate) fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}", self.program.as_raw_fd()))
     }

@@ -49,7 +49,8 @@ pub(crate) const MOST_TITLE: usize = 255;
 /// Runs the shim when this process is one, and then never returns.
 pub(crate) fn run_if_asked() {
     let mut args = std::env::args_os();
-    if args.next().is_none_or(|name| name != NAME) {
+    if args.next().is_none_or(|path| std::path::Path::new(&path).file_name() != Some(NAME.as_ref()))
+    {
         return;
     }
     // Orphaned at once, so that its end is init's to reap and not the agent's.

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -92,7 +92,9 @@ impl Spawner {
             |what: &'static str| move |source: io::Error| RuntimeError::System { what, source };
         let (own, shim) = UnixStream::pair().map_err(system("make a socket"))?;
         own.set_read_timeout(Some(PATIENCE)).map_err(system("set up a socket"))?;
-        let mut child = Command::new(self.binary.path())
+        let mut child = self
+            .binary
+            .command()
             .arg0(shim::NAME)
             // Room for the name that `ps` shows: the container's folder.
             .arg(" ".repeat(shim::MOST_TITLE))

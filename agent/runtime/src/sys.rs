@@ -2,6 +2,7 @@
 
 #![allow(unsafe_code)]
 
+mod libraries;
 mod process;
 
 use std::ffi::{CStr, CString};
@@ -13,6 +14,7 @@ use std::path::Path;
 use nix::mount::MsFlags;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 
+pub(crate) use libraries::libraries;
 pub(crate) use process::{
     End, Forked, Process, Successor, clone3, fork, namespace_of, reap, send_signal, wait,
     wait_among_all,

@@ -122,3 +122,16 @@ fn a_log_whose_last_lines_found_no_space_says_so() {
     assert!(read.stdout.starts_with("1\n2\n"), "{}", read.stderr);
     assert!(read.code == 1 && read.stderr.contains("no space on the disk"), "{}", read.stderr);
 }
+
+#[test]
+fn a_terminal_that_was_closed_is_read_when_it_is_opened_again() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let script = "exec </dev/null >/dev/null 2>&1; sleep 0.5; echo after >/dev/console";
+    agent.must(&["run", "-dt", "--name", "quiet", "busybox", "sh", "-c", script]);
+    agent.must(&["wait", "quiet"]);
+    assert_eq!(agent.must(&["logs", "quiet"]).trim(), "after");
+}

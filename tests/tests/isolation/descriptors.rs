@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
@@ -155,6 +157,9 @@ fn the_program_that_starts_containers_can_not_be_written_by_one() {
     lab.start("guesser", &["--cap-add", "CHECKPOINT_RESTORE"], &["sleep", "1000"]);
     let init = lab.agent.must(&["inspect", "-f", "{{.State.Pid}}", "guesser"]);
     let maps = fs::read_to_string(format!("/proc/{}/maps", init.trim())).unwrap();
+    let files = maps.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let disks: BTreeSet<_> = files.filter(|file| file[4] != "0").map(|file| file[3]).collect();
+    assert_eq!(disks.len(), 1, "it has only copies mapped, for who is sent its /proc/1: {maps}");
     let (loader, _) =
         maps.lines().find(|line| line.contains("/ld-")).unwrap().split_once(' ').unwrap();
     let write = format!("echo '#!/proc/self/map_files/{loader} --version' >/x; chmod +x /x");
@@ -177,6 +182,48 @@ fn the_program_that_starts_containers_can_not_be_written_by_one() {
             stopped.map(|output| output.stderr),
         );
     }
+    lab.judge();
+}
+
+/// The same by an emulator. Its rule is the host's, and is for files that only this test has.
+#[test]
+fn the_hosts_emulator_can_not_be_changed_by_a_container() {
+    const RULES: &str = "/proc/sys/fs/binfmt_misc";
+    struct Registered(PathBuf, bool);
+    impl Drop for Registered {
+        fn drop(&mut self) {
+            let _ = fs::write(&self.0, "-1");
+            let _ = self.1.then(|| Command::new("umount").args(["--lazy", RULES]).status());
+        }
+    }
+    if shoal_tests::skip() {
+        return;
+    }
+    let register = Path::new(RULES).join("register");
+    let name = format!("shoal-test-{}", std::process::id());
+    let rule = Registered(Path::new(RULES).join(&name), !register.exists());
+    if rule.1 {
+        let mount = Command::new("mount").args(["-t", "binfmt_misc", "none", RULES]).status();
+        assert!(mount.unwrap().success());
+    }
+    let Some(lab) = Lab::open() else { return };
+    // It runs the foreign program as a script.
+    let emulator = lab.host().join("sh");
+    fs::copy("/bin/busybox", &emulator).unwrap();
+    fs::write(register, format!(":{name}:M::# {name}::{}:F", emulator.display())).unwrap();
+    let before = fs::read_to_string(&rule.0).unwrap();
+    let image = lab.image("foreign", json!({"Cmd": ["/foreign"]}), |root| {
+        let script = format!("# {name}\nchmod 4755 /proc/$$/exe; readlink /proc/$$/exe\n");
+        fs::write(root.join("foreign"), script).unwrap();
+        fs::set_permissions(root.join("foreign"), fs::Permissions::from_mode(0o755)).unwrap();
+    });
+    assert!(!lab.agent.must(&["run", "--rm", &image]).contains("busybox"), "it is emulated");
+    assert_eq!(fs::read_to_string(&rule.0).unwrap(), before);
+    let mode = fs::metadata(&emulator).unwrap().permissions().mode();
+    lab.tried(
+        "the host's emulator made set-uid",
+        (mode & 0o4000 != 0).then(|| format!("{mode:o}")),
+    );
     lab.judge();
 }
 

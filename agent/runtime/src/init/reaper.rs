@@ -19,7 +19,7 @@ pub(super) fn fork_command(is_visitor: bool) {
     forward_and_reap(command)
 }
 
-/// It has the host's libraries mapped, which /proc/1/map_files opens for writing to who may checkpoint (CVE-2019-5736).
+/// Its own libraries are copies, but not those that the host preloads (`/etc/ld.so.preload`), which /proc/1/map_files opens for writing to who may checkpoint (CVE-2019-5736).
 /// Who has `SYS_ADMIN` has the host anyway.
 fn gives_libraries_away() -> bool {
     let has = |right| capability_is_in_bounding_set(right).unwrap_or(false);

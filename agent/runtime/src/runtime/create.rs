@@ -34,6 +34,7 @@ impl Runtime {
         if !is_plain(id) {
             return Err(RuntimeError::Invalid(format!("{id:?} can't be a container's id")));
         }
+        crate::protect_emulators();
         let dir = self.dir(id);
         match DirBuilder::new().mode(0o700).create(&dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -246,7 +247,7 @@ impl Runtime {
     }
 }
 
-/// The other container's init may be this program, with the host's libraries mapped; /proc/PID/map_files opens those for
+/// The other container's init may be this program, with what the host preloads mapped (`/etc/ld.so.preload`); /proc/PID/map_files opens those for
 /// writing to who may checkpoint (CVE-2019-5736). Who may also trace, or administer, has the host anyway.
 fn check_visitor(capabilities: u64) -> Result<(), RuntimeError> {
     let rights = CapabilitySet::from_bits_retain(capabilities);

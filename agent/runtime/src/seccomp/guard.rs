@@ -8,8 +8,10 @@ use super::bpf::{JUMP_EQ, LOAD, RETURN, jump, op};
 use super::compile::{OFFSET_ARCH, OFFSET_NR, errno};
 use crate::sys::Filter;
 
-/// The lower half of the second argument, which is all that the kernel reads.
-const OFFSET_REQUEST: u32 = 24;
+/// The lower half of the first argument, which is all that the kernel reads of those here.
+const OFFSET_ARGUMENTS: u32 = 16;
+/// That of the second.
+const OFFSET_REQUEST: u32 = OFFSET_ARGUMENTS + 8;
 
 /// `F_SETLEASE` and `F_SETDELEG`: whoever opens the file waits then, for 45 s each time. Older kernels (6.1) grant that on the files of a
 /// container's cgroups, by which it is killed, and on those of the namespaces that it shares with the host.
@@ -64,6 +66,20 @@ const GROWTH: [u32; 5] = [
     0x4008_6610, // EXT4_IOC_RESIZE_FS
 ];
 
+/// What locks and unlocks encrypted folders, of linux/fscrypt.h. A key is of the user who has added it, the host's root, and is
+/// removed through any file on that disk.
+const DISK_KEYS: [u32; 3] = [
+    0x800c_6613, // FS_IOC_SET_ENCRYPTION_POLICY
+    0xc050_6617, // FS_IOC_ADD_ENCRYPTION_KEY
+    0xc040_6618, // FS_IOC_REMOVE_ENCRYPTION_KEY
+];
+
+/// The level and name of `NETLINK_LISTEN_ALL_NSID`, which is all that `NET_BROADCAST` allows: to hear of the sockets and routes of
+/// each namespace that an interface leads to, the host's for one.
+const EAVESDROPPING: [u32; 2] = [270, 8];
+/// Its first argument for `socketcall`, whose others no filter sees.
+const SYS_SETSOCKOPT: u32 = 14;
+
 /// Calls that reach beyond the container's namespaces, and are as missing without `SYS_ADMIN`; they are young, and programs do
 /// without. The first takes descriptors of whoever listens at a socket (`SO_PEERPIDFD`); the others take a mount namespace's number.
 const UNBOUNDED: [&str; 3] = ["pidfd_getfd", "listmount", "statmount"];
@@ -72,9 +88,10 @@ const UNBOUNDED: [&str; 3] = ["pidfd_getfd", "listmount", "statmount"];
 pub(super) fn guard(abis: &[Abi], capabilities: CapabilitySet) -> Vec<Filter> {
     // With `SYS_ADMIN` it can make namespaces of its own.
     let administers = CapabilitySet::NET_ADMIN | CapabilitySet::SYS_ADMIN;
-    let rules: [(&str, &[u32], CapabilitySet); 5] = [
+    let rules: [(&str, &[u32], CapabilitySet); 6] = [
         ("ioctl", &SUBVOLUMES, CapabilitySet::SYS_ADMIN),
         ("ioctl", &GROWTH, CapabilitySet::SYS_ADMIN),
+        ("ioctl", &DISK_KEYS, CapabilitySet::SYS_ADMIN),
         ("ioctl", &INTERFACES, administers),
         ("fcntl", &LEASES, CapabilitySet::LEASE),
         ("fcntl64", &LEASES, CapabilitySet::LEASE),
@@ -87,7 +104,27 @@ pub(super) fn guard(abis: &[Abi], capabilities: CapabilitySet) -> Vec<Filter> {
     let missing = missing.flat_map(|name| {
         abis.iter().filter_map(move |abi| Some(withhold(*abi, abi.number(name)?)))
     });
-    of_all.chain(missing).flatten().collect()
+    let may_listen = capabilities.contains(CapabilitySet::NET_BROADCAST)
+        && !capabilities.intersects(administers);
+    let options = [("setsockopt", 1, &EAVESDROPPING[..]), ("socketcall", 0, &[SYS_SETSOCKOPT])];
+    let options = options.into_iter().filter(|_| may_listen).flat_map(|(name, first, values)| {
+        abis.iter().filter_map(move |abi| Some(refuse_with(*abi, abi.number(name)?, first, values)))
+    });
+    of_all.chain(missing).chain(options).flatten().collect()
+}
+
+/// A call whose arguments, from that one on, are all these values.
+fn refuse_with(abi: Abi, call: u32, first: u32, values: &[u32]) -> Vec<Filter> {
+    let arguments =
+        (first..).map(|number| OFFSET_ARGUMENTS + 8 * number).zip(values.iter().copied());
+    let tests: Vec<_> =
+        [(OFFSET_ARCH, abi.audit()), (OFFSET_NR, call)].into_iter().chain(arguments).collect();
+    let mut code = Vec::new();
+    for ((offset, value), after) in tests.iter().zip((0..tests.len() as u8).rev()) {
+        code.extend([op(LOAD, *offset), jump(JUMP_EQ, *value, 0, 2 * after + 1)]);
+    }
+    code.push(op(RETURN, errno(libc::EPERM as u16)));
+    code
 }
 
 fn withhold(abi: Abi, call: u32) -> Vec<Filter> {

@@ -383,6 +383,23 @@ fn the_right_to_raise_limits_is_none_to_let_a_file_system_grow() {
 }
 
 #[test]
+fn no_container_locks_the_hosts_folders_or_listens_to_its_sockets() {
+    const NET_BROADCAST: u64 = 1 << 11;
+    let program = default_program(NET_BROADCAST).unwrap().unwrap();
+    for abi in Abi::NATIVE.family() {
+        let is_refused = |name, [a, b, c]: [u64; 3]| {
+            Some(run(&program, *abi, abi.number(name)?, [a, b, c, 0, 0, 0]) == errno(libc::EPERM))
+        };
+        assert_eq!(is_refused("ioctl", [3, 0xc040_6618, 0]), Some(true));
+        assert_eq!(is_refused("setsockopt", [3, 270, 8]), Some(true));
+        assert_eq!(is_refused("setsockopt", [3, 270, 1]), Some(false));
+        assert_eq!(is_refused("setsockopt", [3, 1, 8]), Some(false));
+        assert_ne!(is_refused("socketcall", [14, 0, 0]), Some(false));
+        assert_ne!(is_refused("socketcall", [3, 0, 0]), Some(true));
+    }
+}
+
+#[test]
 fn subvolumes_and_what_reaches_beyond_namespaces_are_for_who_administers() {
     const SYS_PTRACE: u64 = 1 << 19;
     const SYS_ADMIN: u64 = 1 << 21;

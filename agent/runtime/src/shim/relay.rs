@@ -44,6 +44,9 @@ pub(super) struct Relay {
     pub(super) follows_client: Option<Process>,
     clients: Vec<Client>,
     sink: Option<Sink>,
+    /// The container's end of its terminal. Without, that would seem to have ended whenever the container has closed it, as
+    /// inits do between their messages to /dev/console.
+    terminal: Option<OwnedFd>,
 }
 
 /// What a descriptor in the poll set is.
@@ -70,6 +73,7 @@ impl Relay {
             follows_client: None,
             clients: Vec::new(),
             sink,
+            terminal: None,
         })
     }
 
@@ -81,6 +85,8 @@ impl Relay {
     pub(super) fn set_terminal(&mut self, terminal: OwnedFd) -> nix::Result<()> {
         fcntl(&terminal, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         let input = terminal.try_clone().map_err(|_| Errno::EMFILE)?;
+        let peer = sys::open_terminal_peer(terminal.as_fd());
+        self.terminal = Some(peer.map_err(|_| Errno::last())?);
         self.streams.input = Some(input);
         self.streams.output[0] = Some(terminal);
         Ok(())
