@@ -1,6 +1,9 @@
 //! What a container may send at all: packets from its own addresses. A filter of traffic control (tc-bpf(8)) on the host's
 //! end of its link drops the rest before any protocol sees it. A firewall comes too late for that: before its rules the kernel
 //! joins fragments with those of whoever has the sender's address, and tells that one of errors in IPv6's options.
+//!
+//! Nor does a firewall keep a container from being the DHCP server of a host that asks on all of its devices: clients read and
+//! write frames themselves. So the host's questions do not get there, and no answer gets back.
 
 mod offload;
 
@@ -48,10 +51,13 @@ const PAYLOAD: u32 = 14;
 const IPV4_FRAGMENT: u32 = 14 + 6;
 const IPV4_PROTOCOL: u32 = 14 + 9;
 const IPV4_SOURCE: u32 = 14 + 12;
+const IPV4_DESTINATION: u32 = 14 + 16;
 const ARP_SENDER: u32 = 14 + 14;
 const IPV6_NEXT_HEADER: u32 = 14 + 6;
 const IPV6_SOURCE: u32 = 14 + 8;
 const ICMP: u32 = 1;
+const UDP: u32 = 17;
+const DHCP_CLIENT: u32 = 68;
 const ICMPV6: u32 = 58;
 /// ICMP's type and code (RFC 1191).
 const FRAGMENTATION_NEEDED: u32 = 0x0304;
@@ -101,36 +107,49 @@ impl Antispoof {
         device: i32,
         program: &[Instruction],
     ) -> Result<(), Error> {
-        netlink.qdisc().add(device).ingress().execute().await?;
+        let mut hooks = TcMessage::with_index(device);
+        (hooks.header.parent, hooks.header.handle) =
+            (TcHandle::CLSACT, TcHandle { major: 0xffff, minor: 0 });
+        hooks.attributes = vec![TcAttribute::Kind("clsact".to_owned())];
+        create(netlink, RouteNetlinkMessage::NewQueueDiscipline(hooks)).await?;
+        let (from, to) = ((device, TcHandle::MIN_INGRESS), (device, TcHandle::MIN_EGRESS));
         if let Some(offload) = &self.offload {
             let loaded = TcFilterBpfOption::ProgFd(offload.as_raw_fd().cast_unsigned());
-            add_filter(netlink, device, 1, vec![loaded]).await?;
+            add_filter(netlink, from, 1, vec![loaded]).await?;
         }
-        let length = (program.len() as u16).to_ne_bytes().to_vec();
-        let bytes = program.iter().flat_map(|one| one.bytes()).collect();
-        let classic = [(PROGRAM_LENGTH, length), (PROGRAM, bytes)];
-        let classic =
-            classic.map(|(kind, value)| TcFilterBpfOption::Other(DefaultNla::new(kind, value)));
-        add_filter(netlink, device, 2, classic.into()).await
+        add_filter(netlink, from, 2, classic(program)).await?;
+        let to_all = [(LOAD_HALF, ETHER_TYPE), (IS, IPV4), (LOAD_WORD, IPV4_DESTINATION), (IS, !0)];
+        add_filter(netlink, to, 1, classic(&bpf::first_of(&[(to_all.into(), DROP)], PASS))).await
     }
+}
+
+fn classic(program: &[Instruction]) -> Vec<TcFilterBpfOption> {
+    let length = (program.len() as u16).to_ne_bytes().to_vec();
+    let bytes = program.iter().flat_map(|one| one.bytes()).collect();
+    let options = [(PROGRAM_LENGTH, length), (PROGRAM, bytes)];
+    options.map(|(kind, value)| TcFilterBpfOption::Other(DefaultNla::new(kind, value))).into()
 }
 
 fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
     let of_type =
         |kind, steps: &[bpf::Step]| [&[(LOAD_HALF, ETHER_TYPE), (IS, kind)], steps].concat();
     let own = of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (IS, address.into())]);
-    // It is no router. Who is told so takes it for the node's word, and sends all that is for the node in small pieces.
-    let icmp = [
-        (LOAD_BYTE, IPV4_PROTOCOL),
-        (IS, ICMP),
-        (LOAD_HALF, IPV4_FRAGMENT),
-        (AND, 0x1fff),
-        (IS, 0),
-    ];
-    let too_big =
-        [(LOAD_HEADER_LENGTH, PAYLOAD), (LOAD_HALF_BEHIND, PAYLOAD), (IS, FRAGMENTATION_NEEDED)];
+    // A protocol, and two bytes of its header.
+    let begins = |protocol, at, value| {
+        let first = [
+            (LOAD_BYTE, IPV4_PROTOCOL),
+            (IS, protocol),
+            (LOAD_HALF, IPV4_FRAGMENT),
+            (AND, 0x1fff),
+            (IS, 0),
+        ];
+        let header = [(LOAD_HEADER_LENGTH, PAYLOAD), (LOAD_HALF_BEHIND, PAYLOAD + at), (IS, value)];
+        [&own[..], &first, &header].concat()
+    };
     let mut cases = vec![
-        ([&own[..], &icmp, &too_big].concat(), DROP),
+        // It is no router. Who is told so takes it for the node's word, and sends all that is for the node in small pieces.
+        (begins(ICMP, 0, FRAGMENTATION_NEEDED), DROP),
+        (begins(UDP, 2, DHCP_CLIENT), DROP),
         (own, PASS),
         (of_type(ARP, &[(LOAD_WORD, ARP_SENDER), (IS, address.into())]), PASS),
     ];
@@ -150,19 +169,23 @@ fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
 /// The one with the lowest `priority` is asked first.
 async fn add_filter(
     netlink: &Handle,
-    device: i32,
+    (device, direction): (i32, u16),
     priority: u16,
     mut options: Vec<TcFilterBpfOption>,
 ) -> Result<(), Error> {
     options.push(TcFilterBpfOption::Flags(TcBpfFlags::DirectAction));
     let mut filter = TcMessage::with_index(device);
-    filter.header.parent = TcHandle { major: 0xffff, minor: TcHandle::MIN_INGRESS };
+    filter.header.parent = TcHandle { major: 0xffff, minor: direction };
     filter.header.info = TcHandle { major: priority, minor: ALL_PROTOCOLS.to_be() }.into();
     filter.attributes = vec![
         TcAttribute::Kind(TcFilterBpf::KIND.to_owned()),
         TcAttribute::Options(options.into_iter().map(TcOption::Bpf).collect()),
     ];
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewTrafficFilter(filter));
+    create(netlink, RouteNetlinkMessage::NewTrafficFilter(filter)).await
+}
+
+async fn create(netlink: &Handle, message: RouteNetlinkMessage) -> Result<(), Error> {
+    let mut request = NetlinkMessage::from(message);
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
     let mut answers = netlink.clone().request(request)?;
     while let Some(answer) = answers.next().await {

@@ -82,7 +82,8 @@ pub(crate) fn no_neighbour_sends_as_a_container() {
         let dir = tempfile::tempdir().unwrap();
         lab::block_on(async {
             let (engine, container) = with_container(kind, dir.path()).await;
-            assert!(reaches(&container, "192.0.2.2"), "all know each other's hardware addresses");
+            let answers = || reaches(&container, "192.0.2.2");
+            until("all know each other's hardware addresses", answers, |answers| *answers).await;
             let server = lab::on(&container, || UdpSocket::bind((ADDRESS, 7000)).unwrap());
             let forger = lab::on(&outside, || UdpSocket::bind("10.64.0.7:0").unwrap());
             forger.send_to(b"forged", (ADDRESS, 7000)).unwrap();

@@ -274,6 +274,21 @@ pub(crate) fn no_container_sends_from_no_address() {
             socket(&thief, 0).send_to(&[], (network().gateway, 67)).unwrap();
             let first = lab::receive(&host).unwrap().1.ip();
             assert_eq!(first, THIEF, "{kind}");
+
+            // Nor is it the server of a host that asks on each of its devices.
+            let (server, client) = (socket(&thief, 67), UdpSocket::bind("0.0.0.0:68").unwrap());
+            let asks = format!(
+                "set -- $(ip route get {THIEF}); busybox udhcpc -i $3 -n -t 1 -T 1 -s /bin/true || true"
+            );
+            lab::run("sh", &["-c", &asks]);
+            host.send_to(b"to it", (THIEF, 67)).unwrap();
+            assert_eq!(lab::receive(&server).unwrap().0, b"to it", "{kind}");
+            for port in [68, 67] {
+                server.send_to(&[], (network().gateway, port)).unwrap();
+            }
+            lab::receive(&host).unwrap();
+            client.set_nonblocking(true).unwrap();
+            assert!(client.recv(&mut [0]).is_err(), "{kind}");
             engine.detach("thief").await.unwrap();
             engine.remove_all().await.unwrap();
         });
