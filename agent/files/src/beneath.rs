@@ -29,6 +29,13 @@ impl AsFd for Folder {
     }
 }
 
+/// One that is open for reading.
+impl From<OwnedFd> for Folder {
+    fn from(opened: OwnedFd) -> Self {
+        Self(opened)
+    }
+}
+
 impl Folder {
     /// The folder at a path of the caller's own.
     pub fn at(path: &Path) -> io::Result<Self> {

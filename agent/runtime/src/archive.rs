@@ -8,6 +8,7 @@ mod error;
 mod input;
 mod pack;
 mod unpack;
+mod view;
 
 use std::fs;
 use std::io::{self, Write};
@@ -31,6 +32,7 @@ use copies::Copier;
 pub(crate) use copies::Copies;
 pub use error::ArchiveError;
 use input::Input;
+use view::View;
 
 use crate::init::enter_user_namespace;
 use crate::init::mounts::{bind, hide, mount_root};
@@ -202,6 +204,7 @@ pub(crate) fn run_if_asked() {
 fn run(files: &Files, layer: &Path, archive: &Archive) -> Result<(), ArchiveError> {
     let root =
         enter(files, layer, *archive == Archive::Export).map_err(ArchiveError::Unreachable)?;
+    let root = View(root);
     match archive {
         Archive::Pack { path, follow } => pack::pack(&root, path, *follow, io::stdout().lock()),
         Archive::Export => pack::pack(&root, Path::new("/."), false, io::stdout().lock()),

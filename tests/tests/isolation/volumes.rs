@@ -299,3 +299,23 @@ fn who_shares_a_volume_sends_no_mount_in_it_elsewhere() {
     lab.tried("such a link to another mount in the volume", lab.flag_in(&served));
     lab.judge();
 }
+
+#[test]
+fn who_shares_a_volume_sends_no_copy_elsewhere() {
+    let Some(lab) = Lab::open() else { return };
+    let image = linked_image(&lab);
+    let flag = format!("{}:/srv/key:ro", lab.flag());
+    let run = ["run", "-d", "--name", "box", "-v", "site:/site", "-v", &flag, &image];
+    lab.agent.must(&[&run[..], &["sleep", "1000"]].concat());
+    let file = lab.agent.file("planted", "");
+    link_in_site(&lab, "uploads", "real");
+    lab.agent.must(&["cp", &file, "box:/www/uploads"]);
+    assert!(lab.agent.must(&["cp", "box:/site/uploads/.", "-"]).contains("planted"));
+    link_in_site(&lab, "uploads", "../srv");
+    let read = lab.ctl(&["cp", "box:/site/uploads/.", "-"]);
+    lab.tried("cp out by a shared volume's link", lab.flag_in(&read.stdout));
+    lab.ctl(&["cp", &file, "box:/site/uploads"]);
+    let found = lab.agent.must(&["exec", "box", "ls", "/srv"]);
+    lab.tried("cp in by a shared volume's link", found.contains("planted").then_some(found));
+    lab.judge();
+}

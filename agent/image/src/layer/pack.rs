@@ -153,7 +153,8 @@ fn look(entry: &Entry, open: fn(&Entry) -> io::Result<Source>) -> Result<Met, Pa
     if path::meaning(entry.name.as_bytes()) != Name::Plain {
         return Err(PackError::Name { path: told() });
     }
-    if is_whiteout(&entry.found) {
+    // No archive has sockets, but what one has replaced is gone.
+    if is_whiteout(&entry.found) || kind(&entry.found) == FileType::Socket {
         let name = [path::WHITEOUT, entry.name.as_bytes()].concat();
         return Ok(Met { path: beside(&entry.path, name), file: None, is_opaque: false });
     }

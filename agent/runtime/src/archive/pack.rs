@@ -7,13 +7,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, OFlags, fstat, readlinkat};
-use shoal_files::{Folder, Packer, Source, Walk, kind, regular};
+use shoal_files::{Packer, Source, Walk, kind, regular};
 
-use super::ArchiveError;
+use super::{ArchiveError, View};
 
 /// Packs what a path names; with `/.` at its end, what is in that folder.
 pub(super) fn pack(
-    root: &Folder,
+    root: &View,
     path: &Path,
     follow: bool,
     output: impl Write,

@@ -14,16 +14,14 @@ use rustix::io::Errno;
 use shoal_files::archive::{Archive, Entry, Kind};
 use shoal_files::{Folder, device, kind, split};
 
-use super::ArchiveError;
+use super::{ArchiveError, View};
 
-/// More links in a row are a circle, as the kernel has it.
-const MOST_LINKS: usize = 40;
 /// What a file is called until it is whole, before the number of the process that writes it.
 const UNFINISHED: &str = ".shoal-copying-";
 
 /// Unpacks an archive into a folder, or under a name that is not one's.
 pub(super) fn unpack(
-    root: &Folder,
+    root: &View,
     path: &Path,
     keep_owners: bool,
     must_be_folder: bool,
@@ -97,23 +95,15 @@ enum Target {
 
 impl Target {
     /// A link is followed, as when one writes to a file.
-    fn find(root: &Folder, path: &Path, must_be_folder: bool) -> Result<Self, ArchiveError> {
-        let mut path = Path::new("/").join(path);
-        if root.folder(&path).is_ok() {
-            return Ok(Self::Into(path));
+    fn find(root: &View, path: &Path, must_be_folder: bool) -> Result<Self, ArchiveError> {
+        let place = root.place(path).map_err(ArchiveError::file(path))?;
+        let missing = |path: &Path| ArchiveError::MissingFolder(path.display().to_string());
+        match split(&place) {
+            _ if root.folder(&place).is_ok() => Ok(Self::Into(place)),
+            _ if must_be_folder => Err(missing(&Path::new("/").join(path))),
+            (parent, _) if root.folder(parent).is_err() => Err(missing(parent)),
+            _ => Ok(Self::Under(place)),
         }
-        if must_be_folder {
-            return Err(ArchiveError::MissingFolder(path.display().to_string()));
-        }
-        for _ in 0..MOST_LINKS {
-            let (parent, name) = split(&path);
-            let missing = |_| ArchiveError::MissingFolder(parent.display().to_string());
-            match root.folder(parent).map_err(missing)?.link(name) {
-                Ok(link) => path = parent.join(link),
-                Err(_) => return Ok(Self::Under(path)),
-            }
-        }
-        Err(ArchiveError::file(&path)(io::Error::from_raw_os_error(libc::ELOOP)))
     }
 
     fn place(&self, own: &Path) -> PathBuf {
@@ -147,7 +137,7 @@ fn identity(folder: &Folder) -> io::Result<(u64, u64)> {
 }
 
 struct Unpacker<'a> {
-    root: &'a Folder,
+    root: &'a View,
     keep_owners: bool,
     /// Each is in the one before.
     folders: Vec<Begun>,
@@ -363,7 +353,7 @@ mod tests {
             archive.append_data(&mut header, path, io::empty()).unwrap();
         }
         let archive = archive.into_inner().unwrap();
-        let root = Folder::at(dir.path()).unwrap();
+        let root = View(Folder::at(dir.path()).unwrap());
         // Before the file comes, and after it.
         for length in [512, 1024] {
             let swap = || {
@@ -395,7 +385,8 @@ mod tests {
             header.set_mode(0o777);
             archive.append_data(&mut header, path, io::empty()).unwrap();
         }
-        let (root, archive) = (Folder::at(dir.path()).unwrap(), archive.into_inner().unwrap());
+        let (root, archive) =
+            (View(Folder::at(dir.path()).unwrap()), archive.into_inner().unwrap());
         unpack(&root, Path::new("/"), false, true, &archive[..]).unwrap();
         assert_eq!(fs::metadata(at("etc")).unwrap().permissions().mode() & 0o7777, 0o711);
         let mut value = [0; VALUE.len()];
@@ -406,7 +397,7 @@ mod tests {
     #[test]
     fn a_copy_that_is_cut_off_leaves_what_there_was() {
         let dir = tempfile::tempdir().unwrap();
-        let root = Folder::at(dir.path()).unwrap();
+        let root = View(Folder::at(dir.path()).unwrap());
         fs::write(dir.path().join("file"), "as it was").unwrap();
         let mut archive = tar::Builder::new(Vec::new());
         let mut header = Header::new_gnu();

@@ -19,7 +19,7 @@ use crate::root::{Root, is_procfs};
 use crate::sys;
 
 /// Links that are followed in one path (path_resolution(7)).
-const MOST_LINKS: usize = 40;
+pub(crate) const MOST_LINKS: usize = 40;
 
 /// A mount, and a file in it.
 type Identity = (u64, (u32, u32), u64);
@@ -140,7 +140,7 @@ impl Walk<'_> {
                 Component::RootDir => self.here = "/".into(),
                 Component::ParentDir => drop(self.here.pop()),
                 Component::CurDir | Component::Prefix(_) => {}
-                Component::Normal(name) => match link(self.open_here(), name) {
+                Component::Normal(name) => match self.link_here(name) {
                     None => self.here.push(name),
                     Some(target) => self.follow(name, &target)?,
                 },
@@ -173,8 +173,12 @@ impl Walk<'_> {
     /// Whether the image has this link too, in whatever words: as `/var/run` in a volume at `/var`.
     fn image_has(&self, name: &OsStr, target: &Path) -> io::Result<bool> {
         let image = self.root.of_mount(&sys::clone_opened(self.root.as_fd(), false)?)?;
-        let own = link(image.open_plain(&self.here, OFlags::PATH), name);
+        let own = image.open_plain(&self.here, OFlags::PATH).ok().and_then(|own| link(own, name));
         Ok(own.is_some_and(|own| from_root(&self.here, &own) == from_root(&self.here, target)))
+    }
+
+    fn link_here(&self, name: &OsStr) -> Option<PathBuf> {
+        link(self.open_here().ok()?, name)
     }
 
     fn open_here(&self) -> io::Result<OwnedFd> {
@@ -214,8 +218,8 @@ fn below<'p>(folder: &Path, path: &'p Path) -> Option<&'p Path> {
 }
 
 /// Where a name of a folder leads to; none where it is no link.
-fn link(folder: io::Result<OwnedFd>, name: &OsStr) -> Option<PathBuf> {
-    let target = readlinkat(folder.ok()?, name, Vec::new()).ok()?;
+pub(crate) fn link(folder: impl AsFd, name: &OsStr) -> Option<PathBuf> {
+    let target = readlinkat(folder, name, Vec::new()).ok()?;
     Some(OsString::from_vec(target.into_bytes()).into())
 }
 

@@ -1,0 +1,101 @@
+//! A container's files, as a copy finds its way in them. A link that is in a volume may be another container's, which
+//! would so read and write all that this one has: it leads to nothing but that volume.
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Component, Path, PathBuf};
+
+use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, statx};
+use rustix::io::Errno;
+use shoal_files::Folder;
+
+use crate::init::nesting::{MOST_LINKS, link};
+use crate::root::is_procfs;
+
+pub(super) struct View(pub(super) Folder);
+
+impl View {
+    /// Opens what a path means to the container's processes.
+    ///
+    /// # Errors
+    /// Those of [`Self::place`].
+    pub(super) fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+        match self.plain(path, flags) {
+            Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
+            opened => return opened,
+        }
+        let text = path.as_os_str().as_encoded_bytes();
+        let follows = !flags.contains(OFlags::NOFOLLOW) || text.ends_with(b"/");
+        let place = match (path.parent(), path.file_name()) {
+            (Some(folder), Some(name)) if !follows => self.place(folder)?.join(name),
+            _ => self.place(path)?,
+        };
+        self.plain(&place, flags)
+    }
+
+    /// The same of a folder.
+    pub(super) fn folder(&self, path: &Path) -> io::Result<Folder> {
+        self.open(path, OFlags::RDONLY | OFlags::DIRECTORY).map(Folder::from)
+    }
+
+    /// The path without links. Its last names may be missing.
+    ///
+    /// # Errors
+    /// ELOOP for too many links, and for one that leads out of /proc; words for one that leads out of another mount.
+    pub(super) fn place(&self, path: &Path) -> io::Result<PathBuf> {
+        let (mut here, mut followed) = (PathBuf::from("/"), Vec::new());
+        self.walk(path, &mut here, &mut followed)?;
+        let nearest = here.ancestors().find_map(|way| self.plain(way, OFlags::PATH).ok());
+        let mounts = [mount_of(&self.0)?, mount_of(nearest.ok_or(Errno::NOENT)?)?];
+        for (folder, link) in followed {
+            if mounts.contains(&mount_of(&folder)?) {
+                continue;
+            }
+            return Err(match is_procfs(folder.as_fd())? {
+                true => Errno::LOOP.into(),
+                false => io::Error::other(format!(
+                    "the link {} leads out of the mount that it is in; if it is yours, name what it leads to",
+                    link.display()
+                )),
+            });
+        }
+        Ok(here)
+    }
+
+    /// `followed`: each link, after the folder that it is in.
+    fn walk(
+        &self,
+        path: &Path,
+        here: &mut PathBuf,
+        followed: &mut Vec<(OwnedFd, PathBuf)>,
+    ) -> io::Result<()> {
+        for part in path.components() {
+            match part {
+                Component::RootDir => *here = "/".into(),
+                Component::ParentDir => drop(here.pop()),
+                Component::CurDir | Component::Prefix(_) => {}
+                Component::Normal(name) => {
+                    let folder = self.plain(here, OFlags::PATH).ok();
+                    let found = folder.and_then(|folder| Some((link(&folder, name)?, folder)));
+                    match found {
+                        None => here.push(name),
+                        Some(_) if followed.len() == MOST_LINKS => return Err(Errno::LOOP.into()),
+                        Some((target, folder)) => {
+                            followed.push((folder, here.join(name)));
+                            self.walk(&target, here, followed)?;
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn plain(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+        self.0.resolve(path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS)
+    }
+}
+
+fn mount_of(opened: impl AsFd) -> io::Result<u64> {
+    Ok(statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id)
+}
