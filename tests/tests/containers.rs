@@ -481,6 +481,9 @@ fn a_container_may_have_users_of_its_own() {
     let own = agent.must(&["exec", "own", "cat", "/proc/self/uid_map"]);
     let own = own.split_whitespace().nth(1).unwrap().parse::<u32>().unwrap();
     assert_eq!(users(&["--pid", "container:own"]), own);
+    let joins = ["run", "--rm", "--network", "container:own", "busybox", "true"];
+    assert!(agent.ends(125, &joins).stderr.contains("all rights over that network"));
+    remapped(&joins[2..]);
     // Known before, so that the folder can be given to it.
     let shared = agent.dir().join("shared");
     fs::create_dir(&shared).unwrap();

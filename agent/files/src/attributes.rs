@@ -23,15 +23,15 @@ const OVERHEAD: usize = 32;
 const CAPABILITY: &[u8] = b"security.capability";
 
 /// Whether an attribute belongs to the file and not to the host that it is on. Overlayfs's own would
-/// redirect directories of the layers below; labels and signatures are the host's policy.
+/// redirect directories of the layers below; labels and signatures are the host's policy; and file systems believe those
+/// that only the host's root can set (`trusted.SGI_ACL_FILE` is what XFS has on its disk).
 #[must_use]
 pub fn is_portable(name: &[u8]) -> bool {
-    let of_overlay = [&b"trusted.overlay."[..], b"user.overlay."];
-    let portable = [&b"user."[..], b"trusted.", b"system.posix_acl_"];
+    let portable = [&b"user."[..], b"system.posix_acl_"];
     let begins = |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| name.starts_with(prefix));
     // An archive ends a name with the first equals sign.
     let can_be_told = !name.contains(&0) && !name.contains(&b'=');
-    can_be_told && !begins(&of_overlay) && (name == CAPABILITY || begins(&portable))
+    can_be_told && !name.starts_with(b"user.overlay.") && (name == CAPABILITY || begins(&portable))
 }
 
 /// Reads files' attributes, one after another into the same memory.
@@ -176,12 +176,16 @@ mod tests {
 
     #[test]
     fn what_belongs_to_the_host_stays_there() {
-        for name in ["user.a", "trusted.a", "security.capability", "system.posix_acl_access"] {
+        for name in ["user.a", "security.capability", "system.posix_acl_access"] {
             assert!(is_portable(name.as_bytes()), "{name}");
         }
-        for name in
-            ["trusted.overlay.opaque", "user.overlay.redirect", "security.selinux", "user.a=b"]
-        {
+        for name in [
+            "trusted.overlay.opaque",
+            "trusted.SGI_ACL_FILE",
+            "user.overlay.redirect",
+            "security.selinux",
+            "user.a=b",
+        ] {
             assert!(!is_portable(name.as_bytes()), "{name}");
         }
     }

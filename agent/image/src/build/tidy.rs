@@ -10,7 +10,7 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, FileType, Timespec, Timestamps, futimens, unlinkat, utimensat};
 use rustix::io::Errno;
-use shoal_files::{Folder, Walk, kind, split};
+use shoal_files::{Attributes, Folder, Source, Walk, kind, split};
 
 use super::tree::Tree;
 use crate::layer::{OPAQUE, attribute};
@@ -71,16 +71,24 @@ fn forget(top: &Folder, path: &Path, image: &Tree) -> io::Result<bool> {
         folder => folder?,
     };
     let own = folder.stat()?;
-    let is_untouched = match image.root()?.resolve(path, image, false)?.found {
+    let mut attributes = Attributes::new();
+    let own_attributes = attributes.of(&folder)?;
+    let place = image.root()?.resolve(path, image, false)?;
+    let is_untouched = match place.found {
         Some(found) => {
             let is_same = (found.stat.st_mode, found.stat.st_uid, found.stat.st_gid)
-                == (own.st_mode, own.st_uid, own.st_gid);
+                == (own.st_mode, own.st_uid, own.st_gid)
+                && match image.source(found.layer, &place.path, FileType::Directory)? {
+                    Source::Folder(theirs) => attributes.of(&theirs)? == own_attributes,
+                    _ => false,
+                };
             // An opaque one hides what the image has in its own.
             is_same && attribute(&folder, OPAQUE)? != Some(b'y')
         }
         // As one is made to mount in; its parent may have handed its group down.
         None => {
             matches!((own.st_uid, own.st_gid, own.st_mode & 0o7777), (0, 0, 0o755) | (0, _, 0o2755))
+                && own_attributes.is_empty()
         }
     };
     if !is_untouched {
@@ -122,6 +130,17 @@ mod tests {
         rustix::fs::chmod(dir.path().join("app"), rustix::fs::Mode::RWXU).unwrap();
         assert!(tidy(dir.path(), &Tree::empty(), ["/app/.cache"]).unwrap());
         assert!(!dir.path().join("app/.cache").exists());
+    }
+
+    #[test]
+    fn a_folder_above_a_mount_stays_when_the_command_has_given_it_an_attribute() {
+        let [lower, upper] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        fs::create_dir(lower.path().join("app")).unwrap();
+        let app = upper.path().join("app");
+        fs::create_dir_all(app.join(".cache")).unwrap();
+        rustix::fs::setxattr(&app, "user.a", b"b", rustix::fs::XattrFlags::empty()).unwrap();
+        let image = Tree::of_layers(&[lower.path().to_owned()]).unwrap();
+        assert!(tidy(upper.path(), &image, ["/app/.cache"]).unwrap());
     }
 
     #[test]

@@ -62,7 +62,7 @@ fn thing() -> impl Strategy<Value = Thing> {
 fn made() -> impl Strategy<Value = Made> {
     let name = prop_oneof![4 => "[ab.é]{1,2}", 1 => "[a-c]{90,110}"];
     let name = name.prop_filter("no name", |name| !matches!(name.as_str(), "." | ".."));
-    let attribute = ("(user|trusted)\\.[a-c]{1,3}", proptest::collection::vec(any::<u8>(), 1..40));
+    let attribute = ("user\\.[a-c]{1,3}", proptest::collection::vec(any::<u8>(), 1..40));
     (
         proptest::collection::vec(name, 1..4),
         thing(),

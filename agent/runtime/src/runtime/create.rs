@@ -92,6 +92,11 @@ impl Runtime {
         let made =
             [(network, libc::CLONE_NEWNET), (ipc, libc::CLONE_NEWIPC), (uts, libc::CLONE_NEWUTS)];
         let own = made.iter().filter(|(namespace, _)| **namespace == Namespace::Private);
+        if let (Namespace::Of(other), None) = (network, request.namespaces.user)
+            && self.users(other).is_some()
+        {
+            check_owner_of_network(request.capabilities)?;
+        }
         let log = &request.log;
         Ok(Settings {
             dir: dir.to_owned(),
@@ -258,6 +263,19 @@ fn check_visitor(capabilities: u64) -> Result<(), RuntimeError> {
                 .to_owned(),
         )),
         false => Ok(()),
+    }
+}
+
+/// A network that a user namespace owns is theirs outside who have the number of its maker (user_namespaces(7)), and a
+/// container's root can take any.
+fn check_owner_of_network(capabilities: u64) -> Result<(), RuntimeError> {
+    match CapabilitySet::from_bits_retain(capabilities).contains(CapabilitySet::NET_ADMIN) {
+        true => Ok(()),
+        false => Err(RuntimeError::Invalid(
+            "the container whose network it joins has users of its own, so it would have all rights over that network; \
+             add --userns remapped, or --cap-add NET_ADMIN"
+                .to_owned(),
+        )),
     }
 }
 
