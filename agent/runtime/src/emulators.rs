@@ -80,6 +80,13 @@ impl Rule {
 
     /// In a thread with mounts of its own, where the interpreter's path leads to the same file, read-only.
     fn protect(&self, path: &Path) -> io::Result<()> {
+        // The kernel lets nobody write to what a rule holds. One that a container has registered holds a file of that one's.
+        match File::options().write(true).open(&self.interpreter) {
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {}
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => return Ok(()),
+            Err(error) => return Err(error),
+            Ok(_) => return Err(io::Error::other("another file is at its interpreter's path")),
+        }
         let apart = || {
             unshare(CloneFlags::CLONE_NEWNS)?;
             let none = None::<&str>;

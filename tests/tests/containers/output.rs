@@ -121,6 +121,11 @@ fn a_log_whose_last_lines_found_no_space_says_so() {
     let read = agent.ctl(&["logs", "loud"]);
     assert!(read.stdout.starts_with("1\n2\n"), "{}", read.stderr);
     assert!(read.code == 1 && read.stderr.contains("no space on the disk"), "{}", read.stderr);
+    let grow = Command::new("mount").args(["-o", "remount,size=8m"]).arg(&small.0).status();
+    assert!(grow.unwrap().success());
+    agent.must(&["start", "-a", "loud"]);
+    let read = agent.ctl(&["logs", "loud"]);
+    assert!(read.code == 0 && read.stderr.contains("lines were lost"), "{}", read.stderr);
 }
 
 #[test]

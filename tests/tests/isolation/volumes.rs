@@ -317,5 +317,18 @@ fn who_shares_a_volume_sends_no_copy_elsewhere() {
     lab.ctl(&["cp", &file, "box:/site/uploads"]);
     let found = lab.agent.must(&["exec", "box", "ls", "/srv"]);
     lab.tried("cp in by a shared volume's link", found.contains("planted").then_some(found));
+
+    let inner = format!("{}:/site/real/key:ro", lab.flag());
+    let run =
+        ["run", "-d", "--name", "nest", "-v", "site:/site", "-v", &inner, "--tmpfs", "/site/own"];
+    lab.agent.must(&[&run[..], &[&image, "sleep", "1000"]].concat());
+    link_in_site(&lab, "uploads", ".");
+    let read = lab.ctl(&["cp", "nest:/site/uploads/.", "-"]);
+    lab.tried("cp out by a link to all of the volume", lab.flag_in(&read.stdout));
+    let backup = lab.agent.dir().join("backup");
+    fs::create_dir_all(backup.join("own/planted")).unwrap();
+    lab.ctl(&["cp", &format!("{}/.", backup.display()), "nest:/site/uploads"]);
+    let found = lab.agent.must(&["exec", "nest", "ls", "/site/own"]);
+    lab.tried("cp in by a link to all of the volume", found.contains("planted").then_some(found));
     lab.judge();
 }

@@ -228,11 +228,6 @@ mod tests {
         rustix::fs::mknodat(rustix::fs::CWD, snapshot.upper.join("socket"), socket, mode, 0)
             .unwrap();
         let copied = own();
-        assert!(copied.path().join("file").exists());
-        let left = fs::metadata(copied.path().join("socket")).unwrap().file_type();
-        assert!(
-            std::os::unix::fs::FileTypeExt::is_char_device(&left),
-            "a whiteout hides what it has replaced"
-        );
+        assert!(copied.path().join("file").exists() && !copied.path().join("socket").exists());
     }
 }

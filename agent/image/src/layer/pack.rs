@@ -153,8 +153,7 @@ fn look(entry: &Entry, open: fn(&Entry) -> io::Result<Source>) -> Result<Met, Pa
     if path::meaning(entry.name.as_bytes()) != Name::Plain {
         return Err(PackError::Name { path: told() });
     }
-    // No archive has sockets, but what one has replaced is gone.
-    if is_whiteout(&entry.found) || kind(&entry.found) == FileType::Socket {
+    if is_whiteout(&entry.found) {
         let name = [path::WHITEOUT, entry.name.as_bytes()].concat();
         return Ok(Met { path: beside(&entry.path, name), file: None, is_opaque: false });
     }

@@ -52,12 +52,17 @@ pub(super) fn pack(
         packer.add(&name, &found, source).map_err(&failed)?;
     }
     if is_folder {
-        let folder = root.folder(path).map_err(&failed)?;
+        let (folder, bound) = root.top(path).map_err(&failed)?;
         let mut walk = Walk::new(&folder);
         while let Some(entry) = walk.next().map_err(&failed)? {
             // No device opens here, and /proc is the container's.
             let added = Source::of(&entry).and_then(|source| {
                 let found = source.look(&entry.found)?;
+                match (&bound, &source) {
+                    (Some(bound), Source::Folder(folder)) => bound.check(folder)?,
+                    (Some(bound), Source::File(file)) => bound.check(file)?,
+                    _ => {}
+                }
                 packer.add(&name.join(&entry.path), &found, source)
             });
             added.map_err(ArchiveError::file(&path.join(&entry.path)))?;

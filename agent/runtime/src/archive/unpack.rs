@@ -99,7 +99,8 @@ impl Target {
         let place = root.place(path).map_err(ArchiveError::file(path))?;
         let missing = |path: &Path| ArchiveError::MissingFolder(path.display().to_string());
         match split(&place) {
-            _ if root.folder(&place).is_ok() => Ok(Self::Into(place)),
+            // With its links, which do not lead to what is mounted in there.
+            _ if root.folder(&place).is_ok() => Ok(Self::Into(Path::new("/").join(path))),
             _ if must_be_folder => Err(missing(&Path::new("/").join(path))),
             (parent, _) if root.folder(parent).is_err() => Err(missing(parent)),
             _ => Ok(Self::Under(place)),

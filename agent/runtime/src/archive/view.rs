@@ -14,6 +14,26 @@ use crate::root::is_procfs;
 
 pub(super) struct View(pub(super) Folder);
 
+/// A link that was followed, with the mount that it is in.
+pub(super) struct Bound {
+    link: PathBuf,
+    mount: u64,
+}
+
+impl Bound {
+    /// # Errors
+    /// What was reached by the link is of another mount.
+    pub(super) fn check(&self, reached: impl AsFd) -> io::Result<()> {
+        match mount_of(reached)? == self.mount {
+            true => Ok(()),
+            false => Err(io::Error::other(format!(
+                "the link {} leads out of the mount that it is in; if it is yours, name what it leads to",
+                self.link.display()
+            ))),
+        }
+    }
+}
+
 impl View {
     /// Opens what a path means to the container's processes.
     ///
@@ -43,23 +63,37 @@ impl View {
     /// # Errors
     /// ELOOP for too many links, and for one that leads out of /proc; words for one that leads out of another mount.
     pub(super) fn place(&self, path: &Path) -> io::Result<PathBuf> {
+        self.resolve(path).map(|(place, _)| place)
+    }
+
+    /// A folder that is to be walked, and what the links to it do not lead beyond.
+    pub(super) fn top(&self, path: &Path) -> io::Result<(Folder, Option<Bound>)> {
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY;
+        match self.plain(path, flags) {
+            Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
+            opened => return Ok((opened?.into(), None)),
+        }
+        let (place, bound) = self.resolve(path)?;
+        Ok((self.plain(&place, flags)?.into(), bound))
+    }
+
+    fn resolve(&self, path: &Path) -> io::Result<(PathBuf, Option<Bound>)> {
         let (mut here, mut followed) = (PathBuf::from("/"), Vec::new());
         self.walk(path, &mut here, &mut followed)?;
         let nearest = here.ancestors().find_map(|way| self.plain(way, OFlags::PATH).ok());
-        let mounts = [mount_of(&self.0)?, mount_of(nearest.ok_or(Errno::NOENT)?)?];
+        let (nearest, mut last) = (nearest.ok_or(Errno::NOENT)?, None);
         for (folder, link) in followed {
-            if mounts.contains(&mount_of(&folder)?) {
+            let bound = Bound { link, mount: mount_of(&folder)? };
+            if bound.mount == mount_of(&self.0)? {
                 continue;
             }
-            return Err(match is_procfs(folder.as_fd())? {
-                true => Errno::LOOP.into(),
-                false => io::Error::other(format!(
-                    "the link {} leads out of the mount that it is in; if it is yours, name what it leads to",
-                    link.display()
-                )),
-            });
+            match bound.check(&nearest) {
+                Err(_) if is_procfs(folder.as_fd())? => return Err(Errno::LOOP.into()),
+                checked => checked?,
+            }
+            last = Some(bound);
         }
-        Ok(here)
+        Ok((here, last))
     }
 
     /// `followed`: each link, after the folder that it is in.

@@ -57,8 +57,7 @@ impl Nesting {
         let mut within = self.mounted.iter().filter(|(_, other)| below(&place, other).is_some());
         if let Some((hidden, _)) = within.find(|(asked, _)| !asked.starts_with(path)) {
             return Err(io::Error::other(format!(
-                "by the image's links that is {}, and would hide what is mounted at {}; name it so",
-                place.display(),
+                "by the image's links it would hide what is mounted at {}; write both targets without links",
                 hidden.display()
             )));
         }

@@ -1,10 +1,11 @@
 //! The shim's side: appends lines, never for long and never fatally.
 //! What a full disk does not take is dropped and counted; the count is written once there is room.
 
+use std::fmt::Display;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use super::lines::shrink;
 use super::{loss_mark, rotated};
@@ -53,10 +54,8 @@ impl Writer {
     pub(crate) fn open(path: &Path, max_size: u64, max_files: u32) -> io::Result<Self> {
         let file = append(path)?;
         let size = file.metadata()?.len();
-        // Of the last run, whose lines are not the last any more.
-        let _ = fs::remove_file(loss_mark(path));
         let older = (1..).take_while(|age| rotated(path, *age).exists()).count();
-        Ok(Self {
+        let mut writer = Self {
             path: path.to_owned(),
             file: Some(file),
             size,
@@ -68,7 +67,11 @@ impl Writer {
             dropped: 0,
             written: Default::default(),
             is_after_break: false,
-        })
+        };
+        if loss_mark(path).exists() {
+            writer.tell_loss("the last run's last", &super::time::format(SystemTime::now()));
+        }
+        Ok(writer)
     }
 
     /// The log is full and a reader has yet to read it: more output is better left where it is.
@@ -85,13 +88,8 @@ impl Writer {
 
     /// Adds a line, with its end where it has one.
     pub(crate) fn append(&mut self, stream: Stream, line: &[u8], now: &str) {
-        if self.dropped > 0 {
-            let note = format!("{} log lines were lost: no space on the disk\n", self.dropped);
-            if self.put(Stream::Stderr, note.as_bytes(), now) {
-                self.dropped = 0;
-                let _ = fs::remove_file(loss_mark(&self.path));
-            }
-            self.is_after_break = true;
+        if self.dropped > 0 && self.tell_loss(self.dropped, now) {
+            self.dropped = 0;
         }
         if self.dropped > 0 || !self.put(stream, line, now) {
             if self.dropped == 0 {
@@ -106,6 +104,17 @@ impl Writer {
             true => (*lines, *bytes) = (*lines + 1, 0),
             false => *bytes += line.len() as u64,
         }
+    }
+
+    /// Whether there was room to. `which`: lines.
+    fn tell_loss(&mut self, which: impl Display, now: &str) -> bool {
+        let note = format!("{which} log lines were lost: no space on the disk\n");
+        let is_told = self.put(Stream::Stderr, note.as_bytes(), now);
+        if is_told {
+            let _ = fs::remove_file(loss_mark(&self.path));
+        }
+        self.is_after_break = true;
+        is_told
     }
 
     /// Whether the entry is in the file, whole.

@@ -117,7 +117,8 @@ pub(super) async fn start(client: &mut Client, args: Start) -> anyhow::Result<Ex
             tty: spec.tty,
             detach_keys: args.detach_keys.bytes(),
         };
-        return Ok(attach_to(client, container, &session, state.pid == 0).await?.code());
+        let start = state.status() != shoal_proto::v1::ContainerStatus::Running;
+        return Ok(attach_to(client, container, &session, start).await?.code());
     }
     if args.attach || args.interactive {
         anyhow::bail!("only one container can be attached to at a time");
