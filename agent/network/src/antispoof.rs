@@ -48,6 +48,8 @@ const IPV4: u32 = 0x0800;
 const ARP: u32 = 0x0806;
 const IPV6: u32 = 0x86dd;
 const PAYLOAD: u32 = 14;
+/// The version, and a header of five words.
+const PLAIN_IPV4: u32 = 0x45;
 const IPV4_FRAGMENT: u32 = 14 + 6;
 const IPV4_PROTOCOL: u32 = 14 + 9;
 const IPV4_SOURCE: u32 = 14 + 12;
@@ -150,7 +152,9 @@ fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
         // It is no router. Who is told so takes it for the node's word, and sends all that is for the node in small pieces.
         (begins(ICMP, 0, FRAGMENTATION_NEEDED), DROP),
         (begins(UDP, 2, DHCP_CLIENT), DROP),
-        (own, PASS),
+        // Without options, behind which a port would lie where segments get their checksums. Those may have lost their
+        // socket, by which the other filter knows them.
+        ([&own[..], &[(LOAD_BYTE, PAYLOAD), (IS, PLAIN_IPV4)]].concat(), PASS),
         (of_type(ARP, &[(LOAD_WORD, ARP_SENDER), (IS, address.into())]), PASS),
     ];
     if let Some(second) = second {

@@ -121,6 +121,18 @@ pub(crate) fn no_checksum_is_put_where_a_container_says() {
             let settings = InterfaceSettings { is_router, ..InterfaceSettings::default() };
             let request = AttachRequest { network: network(), address: OWN, mtu: None, settings };
             engine.attach("one", &container, &[request]).await.unwrap();
+            if !is_router {
+                // With options that do nothing.
+                let options = [1, 1, 1, 0];
+                let data = [&options[..], &[0, 1, 0x1b, 0x58, 0, 9, 0, 0, b'o']].concat();
+                let mut packet = lab::packet(OWN, NODE, [0, 0], &data);
+                (packet[0], packet[10], packet[11]) = (0x46, 0, 0);
+                let words =
+                    packet[..24].chunks(2).map(|two| u32::from(two[0]) << 8 | u32::from(two[1]));
+                let sum: u32 = words.sum();
+                packet[10..12].copy_from_slice(&(!((sum + (sum >> 16)) as u16)).to_be_bytes());
+                send_unfinished(&container, "eth0", (0x0800, &packet), end_towards(OWN), None);
+            }
             // Unfinished at its port, and whole.
             for (text, checksum) in [(b'u', Some(22)), (b'w', None)] {
                 let packet = lab::packet(OWN, NODE, [0, 0], &[0, 1, 0x1b, 0x58, 0, 9, 0, 0, text]);

@@ -345,21 +345,45 @@ fn open_target(root: &Root, path: &Path, is_file: bool) -> io::Result<OwnedFd> {
 /// Shows the container its own cgroups, mostly read-only.
 fn mount_cgroups(root: &Root, path: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
     let target = open_target(root, path, false)?;
+    // From the host's cgroup namespace a mount sets the hierarchy's options for all, `nsdelegate` for one (cgroups(7)).
+    let mounts =
+        (!plan.cgroup_namespace).then(|| std::fs::read("/proc/self/mounts")).transpose()?;
+    let mounts = String::from_utf8_lossy(mounts.as_deref().unwrap_or_default());
+    let unified = unified_options(&mounts);
     if plan.cgroup_v1.is_empty() {
-        return Ok(mount(Some("cgroup"), &by_fd(&target), Some("cgroup2"), flags, NONE)?);
+        return Ok(mount(
+            Some("cgroup"),
+            &by_fd(&target),
+            Some("cgroup2"),
+            flags,
+            Some(&*unified),
+        )?);
     }
     let mode = Some("mode=755,size=64k");
     let writable = flags - MsFlags::MS_RDONLY;
     mount(Some("tmpfs"), &by_fd(&target), Some("tmpfs"), writable, mode)?;
     for (name, options) in &plan.cgroup_v1 {
         let at = open_target(root, &path.join(name), false)?;
-        let kind = if options.is_empty() { "cgroup2" } else { "cgroup" };
-        let data = (!options.is_empty()).then_some(options.as_str());
-        mount(Some("cgroup"), &by_fd(&at), Some(kind), flags, data)?;
+        let (kind, data) =
+            if options.is_empty() { ("cgroup2", &unified) } else { ("cgroup", options) };
+        mount(Some("cgroup"), &by_fd(&at), Some(kind), flags, Some(data.as_str()))?;
     }
     let mounted = root.open_plain(path, OFlags::PATH)?;
     let remount = flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
     Ok(mount(NONE, &by_fd(&mounted), NONE, remount, NONE)?)
+}
+
+/// Those that the v2 hierarchy has of its own, by a list of mounts (fstab(5)).
+fn unified_options(mounts: &str) -> String {
+    let lines = mounts.lines().map(|line| line.split(' ').skip(2));
+    let mut found =
+        lines.filter_map(|mut fields| (fields.next()? == "cgroup2").then(|| fields.next())?);
+    let of_any_mount = |option: &&str| {
+        ["ro", "rw", "nosuid", "nodev", "noexec", "nosymfollow", "seclabel"].contains(option)
+            || option.ends_with("time")
+    };
+    let options = found.next().unwrap_or_default().split(',');
+    options.filter(|option| !of_any_mount(option)).collect::<Vec<_>>().join(",")
 }
 
 /// What programs know a container by, and where older ones look for mounts: as Docker has it, below all that is mounted.
@@ -548,4 +572,17 @@ fn cover(target: &OwnedFd, null: &OwnedFd) -> io::Result<()> {
     attach_mount(tree.as_fd(), target.as_fd())?;
     // Else who owns the container could change the device's rights by this name.
     restrict_mount(tree.as_fd(), MsFlags::MS_RDONLY, false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hosts_cgroups_keep_their_options() {
+        let mounts = "proc /proc proc rw,hidepid=2 0 0\n\
+            cgroup2 /sys/fs/cgroup cgroup2 rw,nosuid,relatime,nsdelegate,memory_recursiveprot 0 0\n";
+        assert_eq!(unified_options(mounts), "nsdelegate,memory_recursiveprot");
+        assert_eq!(unified_options(""), "");
+    }
 }
