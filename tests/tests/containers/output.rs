@@ -140,3 +140,15 @@ fn a_terminal_that_was_closed_is_read_when_it_is_opened_again() {
     agent.must(&["wait", "quiet"]);
     assert_eq!(agent.must(&["logs", "quiet"]).trim(), "after");
 }
+
+#[test]
+fn a_paused_container_is_not_started_and_waited_for() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    agent.must(&["run", "-d", "--name", "held", "busybox", "sleep", "1000"]);
+    agent.must(&["pause", "held"]);
+    assert!(agent.ends(125, &["start", "-a", "held"]).stderr.contains("paused"));
+}
