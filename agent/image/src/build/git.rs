@@ -32,7 +32,7 @@ const MOST_SAID: u64 = 64 << 10;
 /// With 2 GiB for each of its processes: a few trees that name each other mean millions of files. And with
 /// nothing that a library of the agent's leaves open for other programs, as that of the managers' log does.
 const GIT: &str = r#"ulimit -d 2097152 2>/dev/null
-for open in /proc/self/fd/*; do case ${open##*/} in [012]) ;; *) eval "exec ${open##*/}>&-" ;; esac; done
+for open in /proc/self/fd/*; do case ${open##*/} in [012] | *[!0-9]*) ;; *) eval "exec ${open##*/}>&-" ;; esac; done
 command -v git >/dev/null && exec git "$@"
 echo "this host has no git; install it" >&2; exit 1"#;
 const LOOK_AT_DISK: Duration = Duration::from_millis(100);

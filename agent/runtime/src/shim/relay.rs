@@ -86,7 +86,7 @@ impl Relay {
         fcntl(&terminal, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         let input = terminal.try_clone().map_err(|_| Errno::EMFILE)?;
         let peer = sys::open_terminal_peer(terminal.as_fd());
-        self.terminal = Some(peer.map_err(|_| Errno::last())?);
+        self.terminal = Some(peer.map_err(|error| Errno::try_from(error).unwrap_or(Errno::EIO))?);
         self.streams.input = Some(input);
         self.streams.output[0] = Some(terminal);
         Ok(())
