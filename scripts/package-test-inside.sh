@@ -5,7 +5,13 @@ cd /
 say() { echo "    $*"; }
 fail() { echo "error: $*" >&2; journalctl -u shoal --no-pager 2>/dev/null | tail -20 >&2; exit 1; }
 agent() { systemctl show -p MainPID --value shoal; }
-container() { grep -lzx /bin/busybox /proc/[0-9]*/cmdline | cut -d/ -f3 | head -1; }
+# CONTAINER: its first process.
+process_of() {
+    local pid
+    pid=$(ctl inspect -f '{{.State.Pid}}' "$1")
+    [ -d "/proc/$pid" ] || fail "$1 does not run"
+    echo "$pid"
+}
 # CONTAINER TEXT: waits until it has written that to its volume.
 has_written() {
     local log
@@ -34,8 +40,7 @@ if ! [ -e going-down ]; then
     cp busybox image/bin/
     tar -C image -c . | ctl image import - box >/dev/null
     ctl run -d --name web box /bin/busybox sleep 1000 >/dev/null
-    container=$(container)
-    [ -n "$container" ] || fail "the container does not run"
+    container=$(process_of web)
 
     say "upgrading"
     before=$(agent)
@@ -43,7 +48,7 @@ if ! [ -e going-down ]; then
     answers
     [ "$(agent)" != "$before" ] || fail "the upgrade has not restarted the agent"
     [ -d "/proc/$container" ] || fail "the upgrade has ended the container"
-    ctl ps | grep -q web || fail "the new agent does not know the container"
+    [ "$(process_of web)" = "$container" ] || fail "the new agent does not know the container"
     grep -q kept /etc/shoal/agent.toml || fail "the settings are gone"
 
     say "going down"
@@ -65,7 +70,7 @@ has_written db "begun ended begun"
 has_written app "begun ended begun"
 # How it has ended nobody would know who had not waited for it.
 [ "$(ctl inspect -f '{{.State.Status}} {{.State.ExitCode}}' web)" = "exited 137" ] || fail "$(ctl ps -a)"
-container=$(container)
+container=$(process_of db)
 
 say "removing"
 dpkg -r shoal >log 2>&1 || fail "$(cat log)"
