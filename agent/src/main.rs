@@ -50,7 +50,8 @@ fn main() -> ExitCode {
         complain(&error);
         return ExitCode::FAILURE;
     }
-    match run(arguments) {
+    let kept = shoal_runtime::keep_descriptors().map_err(anyhow::Error::from);
+    match kept.and_then(|()| run(arguments)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             complain(&error);

@@ -10,6 +10,7 @@ mod change;
 mod check;
 mod compaction;
 mod driver;
+mod files;
 mod member;
 mod publish;
 mod snapshot;

@@ -77,6 +77,15 @@ pub fn confine(profile: &str) -> Result<(), RuntimeError> {
     loaded.map_err(|source| RuntimeError::System { what, source })
 }
 
+/// Keeps all that is open beyond the standard streams, as what a process was started with, from the programs that it starts.
+///
+/// # Errors
+/// The kernel is older than Linux 5.11.
+pub fn keep_descriptors() -> Result<(), RuntimeError> {
+    let what = "keep open files from other programs";
+    sys::close_from_on_exec(3).map_err(|source| RuntimeError::System { what, source })
+}
+
 /// Must be the first thing that `main` does: when this process was started as a shim or for a
 /// container's files, does that and
 /// does not return.

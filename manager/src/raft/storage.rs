@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use prost::Message;
 use protobuf::well_known_types::BytesValue;
@@ -10,6 +11,7 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, StorageError};
 use raft_engine::{Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
+use super::files::LogFiles;
 use super::snapshot;
 use super::terms::Terms;
 use super::{DataKey, Members, RaftError, check};
@@ -53,7 +55,7 @@ const INSTALLING: &[u8] = b"installing";
 
 /// What raft reads its log from.
 pub(super) struct LogStorage {
-    engine: Engine,
+    engine: Engine<LogFiles>,
     dir: PathBuf,
     /// The newest snapshot, for members that lack what the log has no more: who was in the group
     /// then. What is in it is read by whoever carries it to them.
@@ -126,7 +128,8 @@ impl LogStorage {
             enable_log_recycle: false,
             ..raft_engine::Config::default()
         };
-        let engine = Engine::open(config).map_err(|source| log_error(dir, source))?;
+        let engine = Engine::open_with_file_system(config, Arc::new(LogFiles))
+            .map_err(|source| log_error(dir, source))?;
         let hard_state = read::<HardState>(&engine, dir, HARD_STATE)?;
         let conf_state = read::<ConfState>(&engine, dir, CONF_STATE)?;
         let mark = engine.get(GROUP, SNAPSHOT_MARK);
@@ -348,7 +351,7 @@ fn log_error(dir: &Path, source: raft_engine::Error) -> RaftError {
 
 /// A message of raft's own state; none in a new log.
 fn read<M: Message + Default>(
-    engine: &Engine,
+    engine: &Engine<LogFiles>,
     dir: &Path,
     key: &[u8],
 ) -> Result<Option<M>, RaftError> {

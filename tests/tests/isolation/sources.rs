@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::json;
-use shoal_tests::{Output, until};
+use shoal_tests::{Mounted, Output, until};
 
 use crate::lab::Lab;
 
@@ -429,12 +429,6 @@ fn no_source_goes_by_a_link_that_the_image_has_filled_in() {
 
 #[test]
 fn a_folder_is_the_containers_wherever_the_host_shows_it() {
-    struct Mounted(PathBuf);
-    impl Drop for Mounted {
-        fn drop(&mut self) {
-            let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-        }
-    }
     let Some(lab) = Lab::open() else { return };
     let (share, text) = share(&lab, &["app/data/conf", "data"]);
     let again = Mounted(share.join("data"));

@@ -29,10 +29,8 @@ use crate::store::Inner;
 
 /// Of what git says: its server has a part in that, and may go on without end.
 const MOST_SAID: u64 = 64 << 10;
-/// With 2 GiB for each of its processes: a few trees that name each other mean millions of files. And with
-/// nothing that a library of the agent's leaves open for other programs, as that of the managers' log does.
+/// With 2 GiB for each of its processes: a few trees that name each other mean millions of files.
 const GIT: &str = r#"ulimit -d 2097152 2>/dev/null
-for open in /proc/self/fd/*; do case ${open##*/} in [012] | *[!0-9]*) ;; *) eval "exec ${open##*/}>&-" ;; esac; done
 command -v git >/dev/null && exec git "$@"
 echo "this host has no git; install it" >&2; exit 1"#;
 const LOOK_AT_DISK: Duration = Duration::from_millis(100);
@@ -197,14 +195,6 @@ impl Login {
     }
 }
 
-/// Dash, which is Debian's `sh`, can't close descriptors from 10 on.
-fn git() -> Command {
-    let mut command =
-        Command::new(if Path::new("/bin/bash").exists() { "/bin/bash" } else { "/bin/sh" });
-    command.args(["-c", GIT, "git"]);
-    command
-}
-
 /// Git at work.
 struct Git {
     workshop: Workshop,
@@ -214,7 +204,8 @@ struct Git {
 
 impl Git {
     async fn run(&self, args: &[&str]) -> io::Result<()> {
-        let mut command = git();
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", GIT, "git"]);
         command.args(["-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false"]);
         command.args(["-c", "protocol.allow=never"]);
         // Only the remote was looked at: parts that a repository has elsewhere come through the gate.
@@ -361,16 +352,6 @@ pub(super) async fn clone(
 mod tests {
     use super::super::fetch::is_address;
     use super::*;
-
-    #[tokio::test]
-    async fn git_has_nothing_that_was_left_open() {
-        let file = tempfile::NamedTempFile::with_prefix("left-open").unwrap();
-        let left = rustix::io::fcntl_dupfd_cloexec(&file, 66).unwrap();
-        rustix::io::fcntl_setfd(&left, rustix::io::FdFlags::empty()).unwrap();
-        let list = git().args(["-c", "alias.open=!ls -l /proc/self/fd/", "open"]).output().await;
-        let list = String::from_utf8(list.unwrap().stdout).unwrap();
-        assert!(list.contains("pipe:") && !list.contains("left-open"), "{list}");
-    }
 
     #[test]
     fn a_head_is_read_through_no_link() {
