@@ -484,6 +484,18 @@ fn a_container_may_have_users_of_its_own() {
     let joins = ["run", "--rm", "--network", "container:own", "busybox", "true"];
     assert!(agent.ends(125, &joins).stderr.contains("all rights over that network"));
     remapped(&joins[2..]);
+    // Whose the network is counts, not whose users the container has that is named.
+    let stays = |name, options: &[&str]| {
+        agent.must(
+            &[&["run", "-d", "--name", name], options, &["busybox", "sleep", "1000"]].concat(),
+        );
+    };
+    stays("between", &["--network", "container:own", "--cap-add", "NET_ADMIN"]);
+    agent.ends(125, &["run", "--rm", "--network", "container:between", "busybox", "true"]);
+    stays("host-owned", &[]);
+    stays("guest", &["--network", "container:host-owned", "--userns", "remapped"]);
+    agent.must(&["run", "--rm", "--network", "container:guest", "busybox", "true"]);
+    agent.must(&["rm", "-f", "between", "guest", "host-owned"]);
     // Known before, so that the folder can be given to it.
     let shared = agent.dir().join("shared");
     fs::create_dir(&shared).unwrap();

@@ -43,13 +43,16 @@ pub fn protect_emulators() {
         if text.starts_with("disabled") {
             continue;
         }
-        left.push(found.ino());
-        if let Some(Err(error)) = Rule::parse(&text).map(|rule| rule.protect(path)) {
-            tracing::warn!(
+        match Rule::parse(&text).map_or(Ok(()), |rule| rule.protect(path)) {
+            Ok(()) => {}
+            // Nobody changes it now, but that may end.
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => continue,
+            Err(error) => tracing::warn!(
                 rule = %path.display(), %error,
                 "a container's root can change the file that this rule of binfmt_misc runs"
-            );
+            ),
         }
+        left.push(found.ino());
     }
 }
 
@@ -83,7 +86,6 @@ impl Rule {
         // The kernel lets nobody write to what a rule holds. One that a container has registered holds a file of that one's.
         match File::options().write(true).open(&self.interpreter) {
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {}
-            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => return Ok(()),
             Err(error) => return Err(error),
             Ok(_) => return Err(io::Error::other("another file is at its interpreter's path")),
         }

@@ -16,8 +16,8 @@ use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, s
 
 pub(crate) use libraries::libraries;
 pub(crate) use process::{
-    End, Forked, Process, Successor, clone3, fork, namespace_of, reap, send_signal, wait,
-    wait_among_all,
+    End, Forked, Process, Successor, clone3, fork, is_of_own_users, namespace_of, reap,
+    send_signal, wait, wait_among_all,
 };
 
 fn check(result: libc::c_long) -> io::Result<libc::c_long> {

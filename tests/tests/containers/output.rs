@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use shoal_tests::{Agent, binary, skip, turn, until};
+use shoal_tests::{Agent, Mounted, binary, skip, turn, until};
 
 use super::start;
 
@@ -98,34 +98,58 @@ fn output_goes_on_after_the_agent_unless_the_log_has_rotated_past_it() {
     assert!(many.stdout.ends_with(b"2999\nend"), "{many:?}");
 }
 
+/// For a container's log.
+fn small_disk(agent: &Agent, name: &str) -> Mounted {
+    let log = agent.must(&["inspect", "-f", "{{.LogPath}}", name]);
+    let disk = Mounted(Path::new(log.trim()).parent().unwrap().to_owned());
+    fs::create_dir_all(&disk.0).unwrap();
+    let mount = ["-t", "tmpfs", "-o", "size=64k", "tmpfs"];
+    assert!(Command::new("mount").args(mount).arg(&disk.0).status().unwrap().success());
+    disk
+}
+
+fn grow(disk: &Mounted) {
+    let grown = Command::new("mount").args(["-o", "remount,size=8m"]).arg(&disk.0).status();
+    assert!(grown.unwrap().success());
+}
+
 #[test]
 fn a_log_whose_last_lines_found_no_space_says_so() {
-    struct Mounted(PathBuf);
-    impl Drop for Mounted {
-        fn drop(&mut self) {
-            let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-        }
-    }
     let _turn = turn();
     if skip() {
         return;
     }
     let agent = start();
     agent.must(&["create", "--name", "loud", "busybox", "seq", "20000"]);
-    let log = agent.must(&["inspect", "-f", "{{.LogPath}}", "loud"]);
-    let small = Mounted(Path::new(log.trim()).parent().unwrap().to_owned());
-    fs::create_dir_all(&small.0).unwrap();
-    let mount = ["-t", "tmpfs", "-o", "size=64k", "tmpfs"];
-    assert!(Command::new("mount").args(mount).arg(&small.0).status().unwrap().success());
+    let disk = small_disk(&agent, "loud");
     assert!(agent.must(&["start", "-a", "loud"]).ends_with("20000\n"));
     let read = agent.ctl(&["logs", "loud"]);
     assert!(read.stdout.starts_with("1\n2\n"), "{}", read.stderr);
     assert!(read.code == 1 && read.stderr.contains("no space on the disk"), "{}", read.stderr);
-    let grow = Command::new("mount").args(["-o", "remount,size=8m"]).arg(&small.0).status();
-    assert!(grow.unwrap().success());
+    grow(&disk);
     agent.must(&["start", "-a", "loud"]);
     let read = agent.ctl(&["logs", "loud"]);
     assert!(read.code == 0 && read.stderr.contains("lines were lost"), "{}", read.stderr);
+}
+
+#[test]
+fn a_run_that_begins_on_a_full_disk_tells_of_the_last_ones_loss_when_there_is_room() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let script = "[ -e /ran ] || { touch /ran; exec seq 20000; }
+        until [ -e /room ]; do sleep 0.05; done; echo second";
+    agent.must(&["create", "--name", "loud", "busybox", "sh", "-c", script]);
+    let disk = small_disk(&agent, "loud");
+    agent.must(&["start", "-a", "loud"]);
+    agent.must(&["start", "loud"]);
+    grow(&disk);
+    agent.must(&["cp", &agent.file("room", ""), "loud:/room"]);
+    agent.must(&["wait", "loud"]);
+    let read = agent.ends(0, &["logs", "loud"]);
+    assert!(read.stdout.ends_with("second\n") && read.stderr.contains("lost"), "{}", read.stderr);
 }
 
 #[test]

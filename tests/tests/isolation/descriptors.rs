@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use rustix::fs::OFlags;
 use serde_json::json;
+use shoal_tests::Mounted;
 
 use crate::lab::{Lab, UP};
 
@@ -208,8 +210,16 @@ fn the_hosts_emulator_can_not_be_changed_by_a_container() {
     }
     let Some(lab) = Lab::open() else { return };
     // It runs the foreign program as a script.
-    let emulator = lab.host().join("sh");
+    let disk = Mounted(lab.host().join("usr"));
+    let mount = |how: &[&str]| {
+        assert!(Command::new("mount").args(how).arg(&disk.0).status().unwrap().success());
+    };
+    fs::create_dir(&disk.0).unwrap();
+    mount(&["-t", "tmpfs", "tmpfs"]);
+    let emulator = disk.0.join("sh");
     fs::copy("/bin/busybox", &emulator).unwrap();
+    // When the agent first sees it.
+    mount(&["-o", "remount,ro"]);
     fs::write(register, format!(":{name}:M::# {name}::{}:F", emulator.display())).unwrap();
     let before = fs::read_to_string(&rule.0).unwrap();
     let image = lab.image("foreign", json!({"Cmd": ["/foreign"]}), |root| {
@@ -218,12 +228,15 @@ fn the_hosts_emulator_can_not_be_changed_by_a_container() {
         fs::set_permissions(root.join("foreign"), fs::Permissions::from_mode(0o755)).unwrap();
     });
     assert!(!lab.agent.must(&["run", "--rm", &image]).contains("busybox"), "it is emulated");
+    mount(&["-o", "remount,rw"]);
+    lab.agent.must(&["run", "--rm", &image]);
     assert_eq!(fs::read_to_string(&rule.0).unwrap(), before);
     let mode = fs::metadata(&emulator).unwrap().permissions().mode();
     lab.tried(
         "the host's emulator made set-uid",
         (mode & 0o4000 != 0).then(|| format!("{mode:o}")),
     );
+    drop(disk);
     lab.judge();
 }
 
@@ -295,4 +308,29 @@ fn an_exec_that_has_its_threads_traced_ends_and_so_does_its_container() {
     lab.agent.must(&["exec", "box", "traced"]);
     lab.agent.must(&["kill", "box"]);
     assert_eq!(lab.agent.must(&["ps", "-q"]), "", "it has ended when that returns");
+}
+
+/// Git, which fetches strangers' repositories as nobody, is such a program.
+#[test]
+fn the_agent_has_nothing_open_for_the_programs_that_it_starts() {
+    let Some(mut lab) = Lab::open() else { return };
+    let inherited = fs::File::open(lab.host()).unwrap();
+    rustix::io::fcntl_setfd(&inherited, rustix::io::FdFlags::empty()).unwrap();
+    lab.agent.end("-TERM");
+    lab.agent.restart();
+    drop(inherited);
+    lab.start("box", &["-p", "8080:80"], &["sleep", "1000"]);
+    lab.agent.must(&["exec", "box", "true"]);
+
+    let process = PathBuf::from(format!("/proc/{}", lab.agent.pid()));
+    let open = fs::read_dir(process.join("fd")).unwrap().flatten().filter_map(|entry| {
+        let number: u32 = entry.file_name().to_str()?.parse().ok()?;
+        let info = fs::read_to_string(process.join(format!("fdinfo/{number}"))).ok()?;
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:\t"))?;
+        let flags = OFlags::from_bits_retain(u32::from_str_radix(flags, 8).unwrap());
+        Some((number, flags, fs::read_link(entry.path()).ok()?))
+    });
+    let open: Vec<_> = open.filter(|(number, ..)| *number > 2).collect();
+    assert!(open.iter().any(|(.., file)| *file == lab.host()), "{open:?}");
+    assert!(open.iter().all(|(_, flags, _)| flags.contains(OFlags::CLOEXEC)), "{open:?}");
 }

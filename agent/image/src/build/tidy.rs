@@ -17,6 +17,9 @@ use crate::layer::{OPAQUE, attribute};
 
 /// Where a container's `etc/mtab` leads.
 const MOUNTS: &str = "/proc/mounts";
+/// How the attributes begin that hold ACLs (acl(5)).
+const ACLS: &[u8] = b"system.posix_acl_";
+const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
 /// Says whether anything is left. `image` is what the command's files stand on.
 pub(super) fn tidy<'a>(
@@ -85,10 +88,16 @@ fn forget(top: &Folder, path: &Path, image: &Tree) -> io::Result<bool> {
             // An opaque one hides what the image has in its own.
             is_same && attribute(&folder, OPAQUE)? != Some(b'y')
         }
-        // As one is made to mount in; its parent may have handed its group down.
+        // As one is made to mount in; its parent may have handed its group and its ACL down.
         None => {
+            let parents = attributes.of(top.plain(split(path).0)?)?;
+            let is_inherited = |name: &Vec<u8>| {
+                name.starts_with(ACLS)
+                    && parents.contains_key(DEFAULT_ACL)
+                    && parents.get(DEFAULT_ACL) == own_attributes.get(DEFAULT_ACL)
+            };
             matches!((own.st_uid, own.st_gid, own.st_mode & 0o7777), (0, 0, 0o755) | (0, _, 0o2755))
-                && own_attributes.is_empty()
+                && own_attributes.keys().all(is_inherited)
         }
     };
     if !is_untouched {
@@ -141,6 +150,23 @@ mod tests {
         rustix::fs::setxattr(&app, "user.a", b"b", rustix::fs::XattrFlags::empty()).unwrap();
         let image = Tree::of_layers(&[lower.path().to_owned()]).unwrap();
         assert!(tidy(upper.path(), &image, ["/app/.cache"]).unwrap());
+    }
+
+    #[test]
+    fn an_acl_that_was_handed_down_is_not_the_commands() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let upper = tempfile::tempdir().unwrap();
+        let app = upper.path().join("app");
+        fs::create_dir(&app).unwrap();
+        // A version; then tag, rights and id of owner, group and others.
+        let entry = |tag: u8, rights: u8| [tag, 0, rights, 0, 255, 255, 255, 255];
+        let acl = [&[2, 0, 0, 0][..], &entry(1, 7), &entry(4, 5), &entry(32, 5)].concat();
+        rustix::fs::setxattr(&app, DEFAULT_ACL, &acl, rustix::fs::XattrFlags::empty()).unwrap();
+        fs::create_dir_all(app.join("a/b")).unwrap();
+        assert!(tidy(upper.path(), &Tree::empty(), ["/app/a/b"]).unwrap());
+        assert!(!app.join("a").exists());
     }
 
     #[test]

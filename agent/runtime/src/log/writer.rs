@@ -44,6 +44,8 @@ pub(crate) struct Writer {
     held_since: Option<Instant>,
     entry: Vec<u8>,
     dropped: u64,
+    /// The last run has lost lines, and the log does not say so yet.
+    is_loss_before: bool,
     /// Of standard output and error: lines that have ended, and bytes of the next.
     written: [[u64; 2]; 2],
     /// The entries before the next may be gone when that is read, so it says what was written before it.
@@ -65,12 +67,11 @@ impl Writer {
             held_since: None,
             entry: Vec::new(),
             dropped: 0,
+            is_loss_before: loss_mark(path).exists(),
             written: Default::default(),
             is_after_break: false,
         };
-        if loss_mark(path).exists() {
-            writer.tell_loss("the last run's last", &super::time::format(SystemTime::now()));
-        }
+        writer.tell_losses(&super::time::format(SystemTime::now()));
         Ok(writer)
     }
 
@@ -88,10 +89,7 @@ impl Writer {
 
     /// Adds a line, with its end where it has one.
     pub(crate) fn append(&mut self, stream: Stream, line: &[u8], now: &str) {
-        if self.dropped > 0 && self.tell_loss(self.dropped, now) {
-            self.dropped = 0;
-        }
-        if self.dropped > 0 || !self.put(stream, line, now) {
+        if !self.tell_losses(now) || !self.put(stream, line, now) {
             if self.dropped == 0 {
                 // An empty file takes no room. Where not even that is to be had, nothing tells.
                 let _ = File::create(loss_mark(&self.path));
@@ -106,13 +104,24 @@ impl Writer {
         }
     }
 
+    /// Whether the log tells of all that it has lost.
+    fn tell_losses(&mut self, now: &str) -> bool {
+        if !self.is_loss_before && self.dropped == 0 {
+            return true;
+        }
+        self.is_loss_before = self.is_loss_before && !self.tell_loss("the last run's last", now);
+        if self.is_loss_before || self.dropped > 0 && !self.tell_loss(self.dropped, now) {
+            return false;
+        }
+        self.dropped = 0;
+        let _ = fs::remove_file(loss_mark(&self.path));
+        true
+    }
+
     /// Whether there was room to. `which`: lines.
     fn tell_loss(&mut self, which: impl Display, now: &str) -> bool {
         let note = format!("{which} log lines were lost: no space on the disk\n");
         let is_told = self.put(Stream::Stderr, note.as_bytes(), now);
-        if is_told {
-            let _ = fs::remove_file(loss_mark(&self.path));
-        }
         self.is_after_break = true;
         is_told
     }

@@ -92,11 +92,6 @@ impl Runtime {
         let made =
             [(network, libc::CLONE_NEWNET), (ipc, libc::CLONE_NEWIPC), (uts, libc::CLONE_NEWUTS)];
         let own = made.iter().filter(|(namespace, _)| **namespace == Namespace::Private);
-        if let (Namespace::Of(other), None) = (network, request.namespaces.user)
-            && self.users(other).is_some()
-        {
-            check_owner_of_network(request.capabilities)?;
-        }
         let log = &request.log;
         Ok(Settings {
             dir: dir.to_owned(),
@@ -209,8 +204,15 @@ impl Runtime {
         };
         let Namespaces { network, pid, ipc, uts, cgroup, .. } = &request.namespaces;
         let mut join = Vec::new();
-        for (namespace, kind) in [(network, "net"), (ipc, "ipc"), (uts, "uts"), (cgroup, "cgroup")]
-        {
+        if let Namespace::Of(other) = network {
+            let network = self.namespace(other, "net")?;
+            if request.namespaces.user.is_none() {
+                check_owner_of_network(&network, request.capabilities)?;
+            }
+            join.push(network.path());
+            held.push(network);
+        }
+        for (namespace, kind) in [(ipc, "ipc"), (uts, "uts"), (cgroup, "cgroup")] {
             if let Namespace::Of(other) = namespace {
                 join.push(self.hold(held, other, kind)?);
             }
@@ -268,12 +270,15 @@ fn check_visitor(capabilities: u64) -> Result<(), RuntimeError> {
 
 /// A network that a user namespace owns is theirs outside who have the number of its maker (user_namespaces(7)), and a
 /// container's root can take any.
-fn check_owner_of_network(capabilities: u64) -> Result<(), RuntimeError> {
-    match CapabilitySet::from_bits_retain(capabilities).contains(CapabilitySet::NET_ADMIN) {
+fn check_owner_of_network(network: &NamespaceFile, capabilities: u64) -> Result<(), RuntimeError> {
+    let what = "find out whose a network is";
+    let is_hosts = sys::is_of_own_users(&network.0);
+    let is_hosts = is_hosts.map_err(|source| RuntimeError::System { what, source })?;
+    match is_hosts || CapabilitySet::from_bits_retain(capabilities).contains(CapabilitySet::NET_ADMIN) {
         true => Ok(()),
         false => Err(RuntimeError::Invalid(
-            "the container whose network it joins has users of its own, so it would have all rights over that network; \
-             add --userns remapped, or --cap-add NET_ADMIN"
+            "the network that it joins is of a container with users of its own, so it would have all rights over that network; \
+             add --userns remapped"
                 .to_owned(),
         )),
     }

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use super::check;
@@ -16,6 +17,20 @@ pub(crate) fn namespace_of(pid: impl Display, kind: &str) -> io::Result<File> {
         let mut files = threads.map(|thread| thread.path().join("ns").join(kind));
         files.find_map(|file| File::open(file).ok()).ok_or(error)
     })
+}
+
+/// Whether a namespace belongs to this process's user namespace (ioctl_ns(2)).
+pub(crate) fn is_of_own_users(namespace: &File) -> io::Result<bool> {
+    let own = match fs::metadata("/proc/self/ns/user") {
+        // A kernel may have none.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
+        own => own?,
+    };
+    // SAFETY: takes no argument.
+    let owner = check(unsafe { libc::ioctl(namespace.as_raw_fd(), libc::NS_GET_USERNS) }.into())?;
+    // SAFETY: the call has made it, and nothing else has it.
+    let owner = unsafe { File::from_raw_fd(owner as RawFd) };
+    Ok(owner.metadata()?.ino() == own.ino())
 }
 
 /// Who `fork` or `clone3` returned to.
