@@ -152,7 +152,24 @@ pub(crate) fn api<M: Message + Name>(message: &M) -> Value {
 
 /// One JSON text, for people too.
 pub(crate) fn document(value: &Value) -> anyhow::Result<()> {
-    Ok(writeln!(io::stdout(), "{}", serde_json::to_string_pretty(value)?)?)
+    json_text(&serde_json::to_string_pretty(value)?)
+}
+
+/// The same of its text.
+pub(crate) fn json_text(text: &str) -> anyhow::Result<()> {
+    Ok(writeln!(io::stdout(), "{}", harmless_json(text))?)
+}
+
+/// JSON escapes only the first of the control characters by itself; U+009B begins a terminal's command too.
+fn harmless_json(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter {
+            '\u{7f}'..='\u{9f}' => shown += &format!("\\u{:04x}", u32::from(letter)),
+            letter => shown.push(letter),
+        }
+    }
+    shown
 }
 
 /// Begins the next picture of the same thing: on a terminal in the place of the one before,
@@ -279,6 +296,11 @@ pub(crate) fn complain(error: &anyhow::Error) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_has_no_control_character_and_means_the_same() {
+        assert_eq!(harmless_json("[\n\"\u{9b}31m ä\"]"), "[\n\"\\u009b31m ä\"]");
+    }
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {

@@ -127,6 +127,12 @@ impl Source {
         pairs.into_iter().filter(is_forbidden).map(|(forbids, _)| forbids).collect()
     }
 
+    /// Whether it is a folder of the node's without what is mounted below that: `o=bind`, and not `o=rbind`.
+    #[must_use]
+    pub fn is_top_alone(&self) -> bool {
+        self.kind == Kind::Bind && self.options.iter().all(|option| option != "rbind")
+    }
+
     /// Whether nothing can be written to it.
     #[must_use]
     pub fn is_read_only(&self) -> bool {

@@ -325,6 +325,62 @@ configs:
 }
 
 #[test]
+fn a_volume_of_anothers_is_not_written_where_he_only_reads_it_nor_there_where_a_folder_is() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let agent = &cluster.managers[0];
+    let text = "
+services:
+  app:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    volumes: [/keys, {type: volume, target: /code, read_only: true}]
+  side:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    volumes_from: [app]
+    volumes: ['./none:/keys:ro']
+";
+    let folder = project(agent, "app", text);
+    fs::create_dir(folder.join("none")).unwrap();
+    fs::write(folder.join("none/file"), "").unwrap();
+    deployed(agent, &folder, "app");
+    let mounts = agent.must(&["exec", "side", "cat", "/proc/mounts"]);
+    let at = |place| mounts.lines().filter(|line| line.contains(place)).collect::<Vec<_>>();
+    assert!(at(" /code ")[0].contains(" ro,") && at(" /keys ").len() == 1, "{mounts}");
+}
+
+#[test]
+fn a_task_among_anothers_processes_ends_with_its_command_though_a_hook_goes_on() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let text = "
+services:
+  main: {image: busybox, command: sleep 1000, stop_grace_period: 0s}
+  side:
+    image: busybox
+    command: sh -c 'until [ -e /hooked ]; do sleep 0.1; done; exit 3'
+    pid: service:main
+    restart: 'no'
+    post_start: [{command: sh -c 'touch /hooked; exec sleep 1001'}]
+";
+    let file = project(&agent, "app", text).join("compose.yml");
+    agent.must(&["stack", "deploy", "-d", "-f", file.to_str().unwrap(), "app"]);
+    let tasks = || agent.must(&["service", "ps", "app_side"]);
+    until("it has failed", tasks, |tasks| tasks.contains("Failed"));
+    until("its hook is gone", || agent.must(&["exec", "main", "ps"]), |all| !all.contains("1001"));
+}
+
+#[test]
 fn volumes_that_only_an_image_declares_are_shared_where_they_are() {
     let _turn = turn();
     if skip() {

@@ -77,6 +77,26 @@ impl Written {
         Self { folders: &self.folders - &other.folders, guarded: &self.guarded - &other.guarded }
     }
 
+    /// Those that lie within a folder, by their paths from there.
+    #[must_use]
+    pub fn within(&self, folder: &Path) -> Self {
+        let of = |paths: &BTreeSet<PathBuf>| {
+            let rests =
+                paths.range(folder.to_owned()..).map_while(|path| path.strip_prefix(folder).ok());
+            rests.filter(|rest| !rest.as_os_str().is_empty()).map(Path::to_owned).collect()
+        };
+        Self { folders: of(&self.folders), guarded: of(&self.guarded) }
+    }
+
+    /// Whether whoever may have made a link had all of the place that it leads to. Neither path passes a link.
+    #[must_use]
+    pub fn lets_lead(&self, link: &Path, place: &Path) -> bool {
+        let innermost = link.ancestors().skip(1).find(|folder| self.folders.contains(*folder));
+        let is_kept = |part: &PathBuf| place.starts_with(part) || part.starts_with(place);
+        innermost
+            .is_none_or(|folder| place.starts_with(folder) && !self.guarded.iter().any(is_kept))
+    }
+
     /// Takes in what the other has.
     pub fn extend(&mut self, other: Self) {
         self.folders.extend(other.folders);

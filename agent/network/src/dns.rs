@@ -129,7 +129,8 @@ impl Dns {
     }
 
     /// Answers from these from now on.
-    pub(crate) fn know(&self, names: Names) {
+    pub(crate) fn know(&self, mut names: Names) {
+        names.zones.follow(&self.names.borrow().zones);
         self.names.send_replace(Arc::new(names));
     }
 

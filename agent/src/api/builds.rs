@@ -87,13 +87,14 @@ fn context(
     name: &str,
     context: BuildContext,
     peer: Option<i32>,
+    node: &Node,
     coming: &mut Coming,
 ) -> Result<Context, Status> {
     Ok(match context.source {
         Some(Source::Folder(HeldFile { descriptor, device, inode, path })) => {
             let Some(peer) = peer else { return Err(refused(&BuildError::NotHeld(path))) };
             let held = PathBuf::from(format!("/proc/{peer}/fd/{descriptor}"));
-            Context::Held { path: held, device, inode, name: path }
+            Context::Held { path: held, device, inode, name: path, written: node.written.all() }
         }
         Some(Source::Sent(_)) => Context::Archive(coming.archive(name)),
         Some(Source::Listed(folder)) => {
@@ -146,7 +147,7 @@ fn request(
     let mut contexts = BTreeMap::new();
     let main = spec.context.take().map(|context| (String::new(), context));
     for (name, given) in main.into_iter().chain(std::mem::take(&mut spec.additional_contexts)) {
-        let given = context(&name, given, peer, &mut coming)?;
+        let given = context(&name, given, peer, node, &mut coming)?;
         contexts.insert(name, given);
     }
     let mut ssh = BTreeMap::new();

@@ -278,7 +278,8 @@ fn build_one(
         (MountType::Volume, of_host) => {
             let name = volume(&node.volumes, container, mount).unwrap_or_default();
             let made_of = node.volumes.source(&name).map_err(|error| error.to_string())?;
-            let mut options = vec!["rbind", "rprivate", access];
+            let depth = if made_of.is_top_alone() { "bind" } else { "rbind" };
+            let mut options = vec![depth, "rprivate", access];
             match of_host {
                 // There the container's root would be the host's.
                 Some(_) => options.extend(made_of.restrictions()),

@@ -61,6 +61,11 @@ impl WrittenFolders {
         Ok(())
     }
 
+    /// As it is now.
+    pub(crate) fn all(&self) -> Written {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).written.clone()
+    }
+
     fn drop_missing(&self, known: &mut Known) -> io::Result<()> {
         let Written { folders, guarded } = &mut known.written;
         folders.retain(|path| !matches!(path.try_exists(), Ok(false)));

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use shoal_proto::v1::{ContainerSpec, Mount, Task};
 
+use super::payloads;
 use crate::container::clean;
 use crate::node::Node;
 
@@ -22,13 +23,18 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
         let failed = |error| format!("the volumes of {}: {error}", from.service);
         for (source, target) in node.volumes.own(&owner.id).map_err(failed)? {
             let is_there = |mount: &Mount| clean(Path::new(&mount.target)) == Path::new(&target);
-            if container.mounts.iter().any(is_there) {
+            // A folder of the project's may have come as one of those.
+            let is_given = payloads::targets(container).any(|given| given == Path::new(&target));
+            if is_given || container.mounts.iter().any(is_there) {
                 continue;
             }
+            let owners = owner.spec.iter().flat_map(|spec| &spec.container);
+            let mut owners = owners.flat_map(|container| &container.mounts);
+            let read_only = from.read_only || owners.any(|own| own.read_only && is_there(own));
             container.mounts.push(Mount {
                 source,
                 target,
-                read_only: from.read_only,
+                read_only,
                 // It is as its owner has it, and goes with that.
                 no_copy: true,
                 external: true,

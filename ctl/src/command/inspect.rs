@@ -2,7 +2,6 @@
 
 mod find;
 
-use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::Args;
@@ -177,8 +176,7 @@ fn document(value: &Json) -> anyhow::Result<()> {
     let mut text = Vec::new();
     let pretty = PrettyFormatter::with_indent(b"    ");
     value.serialize(&mut Serializer::with_formatter(&mut text, pretty))?;
-    text.push(b'\n');
-    Ok(io::stdout().write_all(&text)?)
+    output::json_text(str::from_utf8(&text)?)
 }
 
 #[cfg(test)]

@@ -445,3 +445,53 @@ fn a_folder_is_the_containers_wherever_the_host_shows_it() {
     lab.tried("a file at the folder's second place", unrefused(refused));
     lab.judge();
 }
+
+#[test]
+fn a_build_follows_no_link_out_of_a_part_of_its_context_that_a_container_has_had() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["src"]);
+    fs::copy(lab.flag(), share.join(".env")).unwrap();
+    let links = "cd /src; echo fine >own; ln -s own package-1; ln -s ../.env package-2";
+    assert_eq!(lab.run(&["-v", &format!("{text}/src:/src")], &["sh", "-c", links]).code, 0);
+    let build = |source: &str| {
+        let script = format!("FROM {}\nCOPY {source} /app/\n", lab.plain());
+        fs::write(share.join("Dockerfile"), script).unwrap();
+        lab.ctl(&["build", "-t", "app", &text])
+    };
+    assert_eq!(build("src/package*").code, 0);
+    let read = lab.ctl(&["run", "--rm", "app", "cat", "/app/package-1", "/app/package-2"]);
+    assert!(read.stdout.starts_with("fine\n"), "{read:?}");
+    lab.tried("a link to the rest of a context by a wildcard", lab.flag_in(&read.stdout));
+    let named = build("src/package-2");
+    let got = (!named.stderr.contains("leads out of a folder")).then(|| format!("{named:?}"));
+    lab.tried("a link to the rest of a context", got);
+    lab.judge();
+}
+
+#[test]
+fn a_volume_has_what_is_mounted_below_its_folder_only_with_rbind() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = share(&lab, &["other"]);
+    let other = Mounted(share.join("other"));
+    let mount = Command::new("mount").arg("--bind").arg(lab.host()).arg(&other.0).status();
+    assert!(mount.unwrap().success());
+    let read = |how: &str| {
+        let (options, device) = (format!("o={how}"), format!("device={text}"));
+        lab.agent.must(&[
+            "volume",
+            "create",
+            "-o",
+            "type=none",
+            "-o",
+            &options,
+            "-o",
+            &device,
+            how,
+        ]);
+        lab.flag_in(&lab.run(&["-v", &format!("{how}:/d")], &["cat", "/d/other/flag"]).stdout)
+    };
+    assert!(read("rbind").is_some());
+    lab.tried("a mount below a volume's folder", read("bind"));
+    drop(other);
+    lab.judge();
+}

@@ -2,11 +2,13 @@
 
 use std::any::Any;
 use std::io::{self, BufReader, Read};
+use std::os::fd::{AsFd, AsRawFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use shoal_dockerfile::{Errors, Ignore};
 use shoal_files::Folder;
+use shoal_files::written::Written;
 use shoal_proto::v1::BuildSpec;
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
@@ -42,6 +44,8 @@ pub enum Context {
         inode: u64,
         /// As people call it.
         name: String,
+        /// The host's folders that containers have had.
+        written: Written,
     },
     /// A folder on another host.
     Listed(Listed),
@@ -116,7 +120,9 @@ pub(super) async fn open(
     report: &Report,
 ) -> Result<Opened, BuildError> {
     match context {
-        Context::Held { path, device, inode, name } => hold(&path, device, inode, &name),
+        Context::Held { path, device, inode, name, written } => {
+            hold(&path, (device, inode), &name, &written)
+        }
         Context::Listed(folder) => {
             let copied = listed::open(store, name, folder, &spec.secrets, report).await;
             copied.map_err(|error| BuildError::Context(format!("the context's copy: {error}")))
@@ -133,15 +139,24 @@ pub(super) async fn open(
     }
 }
 
-fn hold(path: &Path, device: u64, inode: u64, name: &str) -> Result<Opened, BuildError> {
+fn hold(
+    path: &Path,
+    identity: (u64, u64),
+    name: &str,
+    written: &Written,
+) -> Result<Opened, BuildError> {
     let not_held = |_| BuildError::NotHeld(name.to_owned());
     let folder = Folder::at(path).map_err(not_held)?;
     // Another process may have come to his number, or he may have closed it.
     let found = folder.stat().map_err(not_held)?;
-    match (found.st_dev, found.st_ino) == (device, inode) {
-        true => Ok(Opened::of(folder, None)),
-        false => Err(BuildError::NotHeld(name.to_owned())),
+    if (found.st_dev, found.st_ino) != identity {
+        return Err(BuildError::NotHeld(name.to_owned()));
     }
+    let real = std::fs::read_link(format!("/proc/self/fd/{}", folder.as_fd().as_raw_fd()));
+    let written = written.within(&real.map_err(not_held)?);
+    let mut opened = Opened::of(folder, None);
+    opened.origin.tree = opened.origin.tree.with_written(written);
+    Ok(opened)
 }
 
 /// Unpacks an archive that comes from elsewhere.

@@ -21,7 +21,7 @@ use tokio::process::Command;
 use super::arguments::is_true;
 use super::context::Opened;
 use super::gate::Gate;
-use super::workshop::{GROUP, NOBODY, Workshop};
+use super::workshop::Workshop;
 use crate::layer::has_room;
 use crate::registry::Reach;
 use crate::remove::remove_tree;
@@ -136,6 +136,13 @@ impl Repository {
     async fn remote(&self, reach: &Reach) -> io::Result<(String, Option<Login>)> {
         if self.remote.starts_with("http") {
             let mut url = Url::parse(&self.remote).map_err(io::Error::other)?;
+            // It becomes a part of a setting's name, which git takes to end at a `=`.
+            let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+            if url.domain().is_some_and(|name| !name.bytes().all(is_plain)) {
+                return Err(io::Error::other(
+                    "its host's name has letters, digits, . - and _ alone",
+                ));
+            }
             let login = Login::take(&mut url);
             return Ok((if login.is_some() { url.into() } else { self.remote.clone() }, login));
         }
@@ -219,7 +226,7 @@ impl Git {
         if let Some(Login { server, .. }) = &self.login {
             command.arg("-c").arg(format!("credential.{server}.helper={}", Login::HELPER));
         }
-        command.args(args).current_dir(self.workshop.path()).env_clear();
+        command.args(args).env_clear();
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command.env("ALL_PROXY", self.gate.url());
         if let Some(Login { user, password, .. }) = &self.login {
@@ -229,11 +236,8 @@ impl Git {
         command.env("HOME", "/nonexistent").env("GIT_TERMINAL_PROMPT", "0").env("LC_ALL", "C");
         command.env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
         command.env("GIT_SSH_COMMAND", "ssh -o BatchMode=yes -o StrictHostKeyChecking=yes");
-        if rustix::process::geteuid().is_root() {
-            command.uid(NOBODY).gid(GROUP);
-        }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut git = command.kill_on_drop(true).spawn()?;
+        let mut git = self.workshop.spawn(command.kill_on_drop(true))?;
         // It is the first to go when the host has no memory left, not the last as the agent is. It may have ended already.
         let _ = git.id().map(|pid| fs::write(format!("/proc/{pid}/oom_score_adj"), "1000"));
         let ended = async {
@@ -272,9 +276,7 @@ async fn until_full(folder: &Path) -> io::Error {
     loop {
         tokio::time::sleep(LOOK_AT_DISK).await;
         if rustix::fs::statvfs(folder).is_ok_and(|disk| !has_room(&disk)) {
-            let why =
-                format!("no space left for the repository in {}", std::env::temp_dir().display());
-            return io::Error::other(why);
+            return io::Error::other("no space left for the repository on the images' disk");
         }
     }
 }
@@ -352,6 +354,14 @@ pub(super) async fn clone(
 mod tests {
     use super::super::fetch::is_address;
     use super::*;
+
+    #[tokio::test]
+    async fn a_hosts_name_sets_nothing_for_git() {
+        let repository = Repository::parse("http://u:p@a.helper=!sh;.example/a.git").unwrap();
+        let error =
+            repository.remote(&Reach::of_strangers(Arc::new(|_| false))).await.err().unwrap();
+        assert!(error.to_string().contains("letters, digits"), "{error}");
+    }
 
     #[test]
     fn a_head_is_read_through_no_link() {

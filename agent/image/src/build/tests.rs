@@ -152,7 +152,8 @@ impl Bench {
         let own = self.context();
         let found = rustix::fs::stat(&own).unwrap();
         let (device, inode) = (found.st_dev, found.st_ino);
-        let held = Context::Held { path: own, device, inode, name: ".".to_owned() };
+        let (name, written) = (".".to_owned(), Default::default());
+        let held = Context::Held { path: own, device, inode, name, written };
         let request = BuildRequest {
             spec,
             contexts: BTreeMap::from([(String::new(), held)]),

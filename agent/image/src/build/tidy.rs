@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, FileType, Timespec, Timestamps, futimens, unlinkat, utimensat};
+use rustix::fs::{AtFlags, FileType, Stat, Timespec, Timestamps, futimens, unlinkat, utimensat};
 use rustix::io::Errno;
 use shoal_files::{Attributes, Folder, Source, Walk, kind, split};
 
@@ -44,7 +44,10 @@ pub(super) fn tidy<'a>(
             }
         }
     }
-    Ok(fs::read_dir(upper)?.next().is_some())
+    let (own, below) = (top.stat()?, root.stat()?);
+    let rights = |stat: &Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
+    let has_other_root = below.is_some_and(|below| rights(&below.stat) != rights(&own));
+    Ok(has_other_root || fs::read_dir(upper)?.next().is_some())
 }
 
 /// Removes an empty file or folder, or the link that every container gets; says whether there is nothing any more.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
+use shoal_files::written::Written;
 use shoal_files::{Folder, Memory, Source, kind, regular};
 
 use crate::layer::{OPAQUE, attribute, is_whiteout};
@@ -35,6 +36,8 @@ pub(crate) struct Tree {
     /// The topmost first.
     layers: Arc<Vec<Folder>>,
     is_context: bool,
+    /// The folders of a context that containers have had, by their paths in it.
+    written: Arc<Written>,
 }
 
 /// A folder of a tree's: the same one in each layer that has a part of it, with the layer's number.
@@ -67,12 +70,12 @@ impl Tree {
     /// Layers' folders, the topmost first.
     pub(super) fn of_layers(folders: &[PathBuf]) -> io::Result<Self> {
         let layers = folders.iter().map(|folder| Folder::at(folder)).collect::<io::Result<_>>()?;
-        Ok(Self { layers: Arc::new(layers), is_context: false })
+        Ok(Self { layers: Arc::new(layers), ..Self::empty() })
     }
 
     /// Nothing at all.
     pub(super) fn empty() -> Self {
-        Self { layers: Arc::default(), is_context: false }
+        Self { layers: Arc::default(), is_context: false, written: Arc::default() }
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
@@ -81,7 +84,12 @@ impl Tree {
 
     /// A folder by itself.
     pub(super) fn of_context(folder: Folder) -> Self {
-        Self { layers: Arc::new(vec![folder]), is_context: true }
+        Self { layers: Arc::new(vec![folder]), is_context: true, ..Self::empty() }
+    }
+
+    /// The same where no link leads out of these folders of its, nor to what is guarded in them.
+    pub(super) fn with_written(self, written: Written) -> Self {
+        Self { written: Arc::new(written), ..self }
     }
 
     pub(super) fn root(&self) -> io::Result<Dir> {
@@ -211,9 +219,28 @@ impl Dir {
     /// [`io::ErrorKind::NotADirectory`] on the way, too many links, links that lead out, and a path that is longer
     /// than any can be, there or not.
     pub(super) fn resolve(&self, path: &Path, tree: &Tree, follow_last: bool) -> io::Result<Place> {
+        let mut links = Vec::new();
+        let place = self.walk(path, tree, follow_last, &mut links)?;
+        match links.iter().find(|link| !tree.written.lets_lead(link, &place.path)) {
+            None => Ok(place),
+            Some(link) => Err(io::Error::other(format!(
+                "the link {} leads out of a folder that a container has had, or to a part of it that was kept from it; \
+                 if the link is yours, name what it leads to",
+                link.display()
+            ))),
+        }
+    }
+
+    /// `links`: those that were followed.
+    fn walk(
+        &self,
+        path: &Path,
+        tree: &Tree,
+        follow_last: bool,
+        links: &mut Vec<PathBuf>,
+    ) -> io::Result<Place> {
         let mut todo: VecDeque<OsString> = parts(path).collect();
         let mut at: Vec<(OsString, Self)> = Vec::new();
-        let mut links = 0;
         while let Some(name) = todo.pop_front() {
             if name == ".." {
                 if at.pop().is_none() && self.is_context {
@@ -242,8 +269,8 @@ impl Dir {
                     at.push((name, inner));
                 }
                 FileType::Symlink if follow_last || !todo.is_empty() => {
-                    links += 1;
-                    if links > MOST_LINKS {
+                    links.push(path.clone());
+                    if links.len() > MOST_LINKS {
                         return Err(Errno::LOOP.into());
                     }
                     let target = tree.link(found.layer, &path)?;

@@ -1,17 +1,21 @@
 //! Folders that git works in, and their end.
 //!
-//! It runs as nobody, who can't reach the store's own folder, so it has one among everybody's temporary files. A link
-//! in the store leads there: by that the next start finds what a killed agent has left, and whoever still works in it.
+//! They are in the store, where no login and no container comes. Git runs as nobody, who can't come there either: so it has
+//! mounts of its own, with a `/tmp` that nobody else sees and its folder in that.
 
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown, symlink};
+use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use nix::sched::{CloneFlags, unshare};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind, mount_change};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use tokio::process::{Child, Command};
 
 use crate::remove::remove_tree;
 
@@ -25,9 +29,11 @@ const PATIENCE: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 /// How often those are looked for who were made while others were killed.
 const LOOKS: usize = 10;
 
-/// What git has of a workshop. The folder around it is not git's: else whoever is nobody on this host could put something
-/// else in its place, which is read as root.
+/// What git has of a workshop. The folder around it is not git's, which could put something else in its place, to be read
+/// as root.
 const WITHIN: &str = "files";
+/// Where git sees the workshop.
+const SEEN_IN: &str = "/tmp";
 
 /// A folder that nobody else's files are in, gone with this.
 pub(super) struct Workshop {
@@ -35,25 +41,19 @@ pub(super) struct Workshop {
     path: PathBuf,
     /// What it is in.
     folder: PathBuf,
-    link: PathBuf,
 }
 
 impl Workshop {
-    /// `links`: the store's folder for them.
-    pub(super) fn new(links: &Path) -> io::Result<Self> {
+    /// `all`: the store's folder for them.
+    pub(super) fn new(all: &Path) -> io::Result<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let name = format!("shoal-git-{now:x}-{}", NEXT.fetch_add(1, Ordering::Relaxed));
-        let (folder, link) = (std::env::temp_dir().join(&name), links.join(&name));
-        symlink(&folder, &link)?;
-        if let Err(error) = DirBuilder::new().mode(0o710).create(&folder) {
-            // Whatever is there is not this one's.
-            let _ = fs::remove_file(&link);
-            return Err(error);
-        }
-        let workshop = Self { path: folder.join(WITHIN), folder, link };
+        let folder = all.join(name);
+        DirBuilder::new().mode(0o710).create(&folder)?;
+        let workshop = Self { path: folder.join(WITHIN), folder };
         DirBuilder::new().mode(0o700).create(&workshop.path)?;
-        if rustix::process::geteuid().is_root() {
+        if is_root() {
             chown(&workshop.folder, None, Some(GROUP))?;
             chown(&workshop.path, Some(NOBODY), Some(GROUP))?;
         }
@@ -63,41 +63,71 @@ impl Workshop {
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
+
+    /// Starts a program in it, as nobody.
+    pub(super) fn spawn(&self, command: &mut Command) -> io::Result<Child> {
+        let seen = seen(&self.folder);
+        command.current_dir(seen.join(WITHIN));
+        if !is_root() {
+            return command.spawn();
+        }
+        let runtime = tokio::runtime::Handle::current();
+        let apart = || {
+            unshare(CloneFlags::CLONE_NEWNS)?;
+            mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+            // The store may be in what is about to be hidden.
+            rustix::process::chdir(&self.folder)?;
+            let flags = MountFlags::NOSUID | MountFlags::NODEV;
+            mount("tmpfs", SEEN_IN, "tmpfs", flags, c"size=16m")?;
+            fs::create_dir(&seen)?;
+            mount_bind(".", &seen)?;
+            let _entered = runtime.enter();
+            command.uid(NOBODY).gid(GROUP).spawn()
+        };
+        thread::scope(|scope| {
+            let done = thread::Builder::new().spawn_scoped(scope, apart)?.join();
+            done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
 }
 
 impl Drop for Workshop {
     fn drop(&mut self) {
-        clear(&self.folder, &self.link);
+        clear(&self.folder);
+    }
+}
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+/// A workshop's path for those who work in it.
+fn seen(folder: &Path) -> PathBuf {
+    match folder.file_name().filter(|_| is_root()) {
+        Some(name) => Path::new(SEEN_IN).join(name),
+        None => folder.to_owned(),
     }
 }
 
 /// Takes away what an earlier run has left.
-pub(crate) fn clear_all(links: &Path) {
-    for entry in fs::read_dir(links).into_iter().flatten().flatten() {
-        let link = entry.path();
-        let Ok(path) = fs::read_link(&link) else { continue };
-        // A reboot may have taken it away, and anybody can have that name since.
-        let is_own = |found: fs::Metadata| found.uid() == rustix::process::geteuid().as_raw();
-        match fs::symlink_metadata(&path).is_ok_and(is_own) {
-            true => clear(&path, &link),
-            false => drop(fs::remove_file(link)),
-        }
+pub(crate) fn clear_all(all: &Path) {
+    for entry in fs::read_dir(all).into_iter().flatten().flatten() {
+        clear(&entry.path());
     }
 }
 
-fn clear(path: &Path, link: &Path) {
+fn clear(folder: &Path) {
     // Git that is killed leaves its helpers behind, and an agent that is killed leaves git.
     for _ in 0..LOOKS {
-        if !end_workers(path) {
+        if !end_workers(&seen(folder)) {
             break;
         }
     }
-    match remove_tree(path) {
+    match remove_tree(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), %error, "can't take a repository away");
+            tracing::warn!(path = %folder.display(), %error, "can't take a repository away");
         }
-        // The link stays as long as there is something to find.
-        _ => drop(fs::remove_file(link)),
+        _ => {}
     }
 }
 
@@ -124,52 +154,33 @@ fn end_workers(folder: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::process::{CommandExt, ExitStatusExt};
-    use std::process::Command;
+    use std::os::unix::process::ExitStatusExt;
 
     use super::*;
 
-    #[test]
-    fn a_killed_agent_leaves_neither_files_nor_processes_to_the_next() {
-        let links = tempfile::tempdir().unwrap();
-        let workshop = Workshop::new(links.path()).unwrap();
-        let (path, folder) = (workshop.path.clone(), workshop.folder.clone());
-        fs::write(path.join("file"), "x").unwrap();
-        let mut git = Command::new("sleep").arg("1000").current_dir(&path).spawn().unwrap();
+    #[tokio::test]
+    async fn a_killed_agent_leaves_neither_files_nor_processes_to_the_next() {
+        let all = tempfile::tempdir().unwrap();
+        let workshop = Workshop::new(all.path()).unwrap();
+        fs::write(workshop.path().join("file"), "x").unwrap();
+        let mut git = workshop.spawn(Command::new("sleep").arg("1000")).unwrap();
         std::mem::forget(workshop);
-        clear_all(links.path());
-        assert_eq!(git.wait().unwrap().signal(), Some(9));
-        assert!(!folder.exists() && fs::read_dir(links.path()).unwrap().next().is_none());
+        clear_all(all.path());
+        assert_eq!(git.wait().await.unwrap().signal(), Some(9));
+        assert!(fs::read_dir(all.path()).unwrap().next().is_none());
     }
 
-    #[test]
-    fn a_folder_of_somebody_else_with_the_same_name_is_left_alone() {
-        if !rustix::process::geteuid().is_root() {
+    #[tokio::test]
+    async fn who_works_there_shares_no_temporary_files_and_puts_nothing_else_in_its_place() {
+        if !is_root() {
             return;
         }
-        let (links, others) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        chown(others.path(), Some(NOBODY), None).unwrap();
-        symlink(others.path(), links.path().join("link")).unwrap();
-        clear_all(links.path());
-        assert!(others.path().exists() && fs::read_dir(links.path()).unwrap().next().is_none());
-    }
-
-    #[test]
-    fn who_works_there_puts_nothing_else_in_its_place() {
-        if !rustix::process::geteuid().is_root() {
-            return;
-        }
-        let links = tempfile::tempdir().unwrap();
-        let workshop = Workshop::new(links.path()).unwrap();
-        let as_nobody = |program: &str, to: &Path| {
-            let mut command = Command::new(program);
-            command.arg(workshop.path()).arg(to).uid(NOBODY).gid(GROUP);
-            command.output().unwrap().status.success()
-        };
-        let other = workshop.path().with_file_name("other");
-        assert!(!as_nobody("mv", &other) && !as_nobody("mv", &std::env::temp_dir().join("other")));
-        assert!(as_nobody("touch", &workshop.path().join("file")));
-        let stranger = Command::new("ls").arg(workshop.path()).uid(NOBODY).gid(NOBODY).output();
-        assert!(!stranger.unwrap().status.success());
+        let all = tempfile::tempdir().unwrap();
+        let workshop = Workshop::new(all.path()).unwrap();
+        let script =
+            r#"touch file && [ "/tmp/$(ls /tmp)/files" = "$PWD" ] && ! mv ../files ../other 2>&-"#;
+        let mut git = workshop.spawn(Command::new("sh").args(["-c", script])).unwrap();
+        assert!(git.wait().await.unwrap().success());
+        assert!(workshop.path().join("file").exists() && !seen(&workshop.folder).exists());
     }
 }

@@ -101,7 +101,7 @@ impl Layout {
         self.root.join("build")
     }
 
-    /// Links to the folders that git works in.
+    /// The folders that git works in.
     pub(crate) fn workshops(&self) -> PathBuf {
         self.root.join("workshops")
     }

@@ -32,6 +32,9 @@ pub(super) struct Zones {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Client {
+    container: String,
+    /// What its stack has had while it ran, and has no more. It may not know that, and is not to end at another's.
+    former: BTreeSet<String>,
     networks: BTreeSet<NetworkId>,
     stack: Option<String>,
     /// Whom to ask for the rest of the world.
@@ -103,6 +106,7 @@ impl Zones {
                 for address in addresses.into_iter().flatten() {
                     let client = zones.clients.entry(address).or_default();
                     client.networks.extend(container.attachments.iter().map(|a| a.network.clone()));
+                    client.container.clone_from(&container.id);
                     client.resolvers.clone_from(&container.dns);
                     let stack = stacks.get(container.service.as_str());
                     client.stack = stack.map(|stack| (*stack).to_owned());
@@ -137,6 +141,22 @@ impl Zones {
         zones
     }
 
+    /// Takes the place of those before, and keeps the names that containers' stacks have lost since.
+    pub(super) fn follow(&mut self, before: &Self) {
+        let mut lost = BTreeMap::new();
+        for (address, client) in &mut self.clients {
+            let was = before.clients.get(address).filter(|was| was.container == client.container);
+            let Some(was) = was else { continue };
+            client.former.clone_from(&was.former);
+            let Some(stack) = &was.stack else { continue };
+            let now = client.stack.as_ref().and_then(|stack| self.by_stack.get(stack));
+            let lost = lost.entry((stack, now.is_some()));
+            let lost = lost.or_insert_with(|| without(before.by_stack.get(stack), now));
+            let seen = lost.iter().filter(|(network, _)| was.networks.contains(*network));
+            client.former.extend(seen.map(|(_, name)| (*name).clone()));
+        }
+    }
+
     fn client(&self, client: IpAddr) -> Option<&Client> {
         self.clients.get(&client.to_canonical())
     }
@@ -165,6 +185,7 @@ impl Zones {
         let name = client.links.get(name).map_or(name, String::as_str);
         let own = client.stack.as_ref().and_then(|stack| self.by_stack.get(stack));
         let own = own.and_then(|names| self.lookup_in(names, client, name));
+        let own = own.or_else(|| client.former.contains(name).then(Found::default));
         own.or_else(|| self.lookup_in(&self.by_network, client, name))
     }
 
@@ -198,6 +219,19 @@ impl Zones {
         });
         names.next().map(String::as_str)
     }
+}
+
+/// A stack's names that it has no more, each with its network.
+fn without<'a>(
+    before: Option<&'a BTreeMap<NetworkId, Names>>,
+    now: Option<&BTreeMap<NetworkId, Names>>,
+) -> Vec<(&'a NetworkId, &'a String)> {
+    let all = before.into_iter().flatten();
+    let all = all.flat_map(|(network, names)| names.keys().map(move |name| (network, name)));
+    let has = |network, name| {
+        now.and_then(|now| now.get(network)).is_some_and(|names: &Names| names.contains_key(name))
+    };
+    all.filter(|(network, name)| !has(*network, *name)).collect()
 }
 
 /// What a service is called on a network by those of its stack.

@@ -46,10 +46,11 @@ impl Options {
         };
         for option in options {
             let flag = match option {
-                "ro" => MsFlags::MS_RDONLY,
-                "nosuid" => MsFlags::MS_NOSUID,
-                "nodev" => MsFlags::MS_NODEV,
-                "noexec" => MsFlags::MS_NOEXEC,
+                // They hold for what is mounted below anyway.
+                "ro" | "rro" => MsFlags::MS_RDONLY,
+                "nosuid" | "rnosuid" => MsFlags::MS_NOSUID,
+                "nodev" | "rnodev" => MsFlags::MS_NODEV,
+                "noexec" | "rnoexec" => MsFlags::MS_NOEXEC,
                 "noatime" => MsFlags::MS_NOATIME,
                 "nodiratime" => MsFlags::MS_NODIRATIME,
                 "relatime" => MsFlags::MS_RELATIME,
@@ -89,5 +90,16 @@ impl Options {
             parsed.flags |= flag;
         }
         parsed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restrictions_hold_by_their_recursive_names_too() {
+        let flags = |options: &str| Options::parse(options.split(',')).flags;
+        assert_eq!(flags("rro,rnosuid,rnodev,rnoexec"), flags("ro,nosuid,nodev,noexec"));
     }
 }

@@ -75,7 +75,7 @@ impl Nesting {
     pub(super) fn find_place(&self, root: &Root, path: &Path) -> io::Result<PathBuf> {
         let (mut from, mut rest) = (Path::new("/"), path);
         for outer in &self.outers {
-            let Some(below) = below(&outer.path, path) else { continue };
+            let Ok(below) = path.strip_prefix(&outer.path) else { continue };
             let found = root.open(&outer.path, OFlags::PATH).and_then(identity);
             if found.ok() != Some(identity(&outer.tree)?) {
                 return Err(io::Error::other(format!(

@@ -556,6 +556,10 @@ fn the_failure_of_all_resolvers_is_said() {
 
 /// Two stacks with a `db` on a network that both share.
 fn sharing(own: Vec<Endpoint>) -> Zones {
+    Zones::of(&two_stacks(own))
+}
+
+fn two_stacks(own: Vec<Endpoint>) -> Desired {
     let on_shared = |service: Service| Service {
         aliases: BTreeMap::from([("shared".to_owned(), vec!["sql".to_owned()])]),
         ..service
@@ -566,7 +570,7 @@ fn sharing(own: Vec<Endpoint>) -> Zones {
     };
     let web = |stack| on_shared(service(stack, "web", Vec::new()));
     let others = vec![endpoint("t2", 1, "shared", [10, 9, 0, 12])];
-    Zones::of(&Desired {
+    Desired {
         networks: vec![network("shared", 9)],
         services: vec![
             on_shared(service("a", "db", own)),
@@ -580,7 +584,26 @@ fn sharing(own: Vec<Endpoint>) -> Zones {
             container("single", &[], &[("shared", [10, 9, 0, 3])]),
         ],
         ..Desired::default()
-    })
+    }
+}
+
+#[test]
+fn a_name_that_a_stack_has_lost_is_nobody_elses_for_who_still_runs() {
+    let found = |zones: &Zones| zones.lookup([10, 9, 0, 1].into(), "db").unwrap().four.len();
+    let mut desired = two_stacks(vec![endpoint("t1", 1, "shared", [10, 9, 0, 11])]);
+    let mut zones = Zones::of(&desired);
+    let mut change = |desired: &Desired| {
+        let mut next = Zones::of(desired);
+        next.follow(&zones);
+        zones = next;
+        found(&zones)
+    };
+    for gone in ["a_db", "a_web"] {
+        desired.services.retain(|service| service.name != gone);
+        assert_eq!(change(&desired), 0, "without {gone}");
+    }
+    desired.containers[0].id = "next".to_owned();
+    assert_eq!(change(&desired), 1, "one that has never known it");
 }
 
 #[test]
