@@ -127,6 +127,12 @@ impl Source {
         pairs.into_iter().filter(is_forbidden).map(|(forbids, _)| forbids).collect()
     }
 
+    /// Whether its files are in folders of the node's own, which they have their owners for.
+    #[must_use]
+    pub fn is_of_host(&self) -> bool {
+        self.kind == Kind::Bind || self.file_system == "overlay"
+    }
+
     /// Whether it is a folder of the node's without what is mounted below that: `o=bind`, and not `o=rbind`.
     #[must_use]
     pub fn is_top_alone(&self) -> bool {

@@ -13,7 +13,6 @@ use shoal_image::{Snapshot, remove_tree};
 use shoal_proto::host_path::names_file;
 use shoal_proto::tmpfs;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
-use shoal_proto::volume::Kind;
 use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
 
 use super::images;
@@ -139,7 +138,7 @@ pub(crate) async fn provide_volumes(
                 // What is a part of one is there already.
                 _ if mount.no_copy || !mount.subpath.is_empty() => Filling::Never,
                 // What its root is to own would be the host's root's.
-                _ if has_own_users && source.kind == Kind::Bind => Filling::Never,
+                _ if has_own_users && source.is_of_host() => Filling::Never,
                 true => Filling::New,
                 false => Filling::Begun,
             };
@@ -221,7 +220,7 @@ pub(crate) fn stopped_files(
         others.map(|one| PathBuf::from(&one.target)).chain(payloads::targets(spec)).collect();
     if has_own_users(node, spec) {
         let is_hosts = |mount: &&mut Mount| match volume(&node.volumes, id, mount) {
-            Some(name) => node.volumes.bound(&name).is_some(),
+            Some(name) => node.volumes.source(&name).is_ok_and(|source| source.is_of_host()),
             None => true,
         };
         for mount in mounts.iter_mut().filter(is_hosts) {
@@ -283,6 +282,7 @@ fn build_one(
             match of_host {
                 // There the container's root would be the host's.
                 Some(_) => options.extend(made_of.restrictions()),
+                None if made_of.is_of_host() => {}
                 None => options.push("idmap"),
             }
             let source = of_host.unwrap_or_else(|| Source::Apart(node.volumes.path(&name)));

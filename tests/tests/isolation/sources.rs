@@ -495,3 +495,17 @@ fn a_volume_has_what_is_mounted_below_its_folder_only_with_rbind() {
     drop(other);
     lab.judge();
 }
+
+#[test]
+fn an_overlay_of_the_hosts_folders_is_the_hosts_for_a_container_with_users_of_its_own() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = share(&lab, &["lower/private", "upper", "work"]);
+    fs::write(share.join("lower/private/key"), "").unwrap();
+    fs::set_permissions(share.join("lower/private"), fs::Permissions::from_mode(0o700)).unwrap();
+    let options = format!("o=lowerdir={text}/lower,upperdir={text}/upper,workdir={text}/work");
+    let create = ["volume", "create", "-o", "type=overlay", "-o", "device=overlay", "-o"];
+    lab.agent.must(&[&create[..], &[&options, "over"]].concat());
+    let script = "ls /d; ls /d/private; touch /d/own";
+    let done = lab.run(&["--userns", "remapped", "-v", "over:/d"], &["sh", "-c", script]);
+    assert!(done.stdout == "private\n" && !share.join("upper/own").exists(), "{done:?}");
+}

@@ -156,6 +156,15 @@ mod tests {
     }
 
     #[test]
+    fn other_rights_of_the_root_are_something() {
+        let [lower, upper] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let image = Tree::of_layers(&[lower.path().to_owned()]).unwrap();
+        assert!(!tidy(upper.path(), &image, []).unwrap());
+        rustix::fs::chmod(upper.path(), rustix::fs::Mode::from_raw_mode(0o751)).unwrap();
+        assert!(tidy(upper.path(), &image, []).unwrap());
+    }
+
+    #[test]
     fn an_acl_that_was_handed_down_is_not_the_commands() {
         if !rustix::process::geteuid().is_root() {
             return;

@@ -114,7 +114,9 @@ impl Nesting {
         place: PathBuf,
         tree: &OwnedFd,
     ) -> io::Result<()> {
-        let (path, source) = (path.to_owned(), source.map(Path::to_owned));
+        // That of an image is its name, which may be `dev`.
+        let source = source.filter(|source| source.is_absolute()).map(Path::to_owned);
+        let path = path.to_owned();
         self.outers.push(Outer { path, place, tree: tree.try_clone()?, source });
         Ok(())
     }
