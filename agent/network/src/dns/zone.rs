@@ -184,19 +184,32 @@ impl Zones {
         let client = self.client(client)?;
         let name = client.links.get(name).map_or(name, String::as_str);
         let own = client.stack.as_ref().and_then(|stack| self.by_stack.get(stack));
-        let own = own.and_then(|names| self.lookup_in(names, client, name));
-        let own = own.or_else(|| client.former.contains(name).then(Found::default));
-        own.or_else(|| self.lookup_in(&self.by_network, client, name))
+        let own = own.and_then(|names| self.lookup_in(names, &client.networks, name));
+        own.or_else(|| {
+            let found = self.lookup_in(&self.by_network, &client.networks, name)?;
+            if !client.former.contains(name) {
+                return Some(found);
+            }
+            let own = client.networks.iter().filter(|network| !self.is_shared(network, client));
+            Some(self.lookup_in(&self.by_network, own, name).unwrap_or_default())
+        })
     }
 
-    fn lookup_in(
+    /// Whether another stack than the client's is on the network.
+    fn is_shared(&self, network: &NetworkId, client: &Client) -> bool {
+        let mut others =
+            self.by_stack.iter().filter(|(stack, _)| Some(*stack) != client.stack.as_ref());
+        others.any(|(_, networks)| networks.contains_key(network))
+    }
+
+    fn lookup_in<'a>(
         &self,
         by_network: &BTreeMap<NetworkId, Names>,
-        client: &Client,
+        networks: impl IntoIterator<Item = &'a NetworkId>,
         name: &str,
     ) -> Option<Found> {
         let mut found: Option<Found> = None;
-        for network in &client.networks {
+        for network in networks {
             let names = by_network.get(network);
             let Some(addresses) = names.and_then(|names| names.get(name)) else { continue };
             let found = found.get_or_insert_default();

@@ -607,6 +607,19 @@ fn a_name_that_a_stack_has_lost_is_nobody_elses_for_who_still_runs() {
 }
 
 #[test]
+fn a_name_that_a_stack_has_lost_is_free_where_no_other_stack_is() {
+    let mut desired = two_stacks(Vec::new());
+    desired.services.retain(|service| service.stack() == Some("a"));
+    let before = Zones::of(&desired);
+    desired.services.retain(|service| service.name != "a_db");
+    desired.containers[2].names = vec!["db".to_owned()];
+    let mut zones = Zones::of(&desired);
+    zones.follow(&before);
+    let found = |name| zones.lookup([10, 9, 0, 1].into(), name).map(|found| found.four.len());
+    assert_eq!((found("db"), found("tasks.db")), (Some(1), None));
+}
+
+#[test]
 fn a_stack_finds_its_own_services_first_on_a_network_that_others_share() {
     let ask = |zones: &Zones, client: u8, name: &str| {
         let client = Ipv4Addr::new(10, 9, 0, client).into();
