@@ -4,6 +4,7 @@
 mod assigned;
 mod cleanup;
 mod container;
+mod disowned;
 mod fence;
 mod inheritance;
 pub(crate) mod payloads;
@@ -96,6 +97,12 @@ struct Worker {
     handle: JoinHandle<()>,
 }
 
+impl Worker {
+    fn as_last_wanted(&self) -> Task {
+        Task { desired_state: (*self.desired.borrow()).into(), ..self.task.clone() }
+    }
+}
+
 impl Tasks {
     pub(crate) fn new(node: Node) -> Self {
         Self { node, assigned: Assigned::default(), workers: BTreeMap::new() }
@@ -142,14 +149,11 @@ impl Tasks {
             *known = now;
             differs
         });
-        let gone: Vec<String> = self
-            .workers
-            .keys()
-            .filter(|id| !self.assigned.tasks().contains_key(*id))
-            .cloned()
-            .collect();
-        for id in gone {
-            self.forget(&id);
+        let gone = self.workers.iter().filter(|(id, _)| !self.assigned.tasks().contains_key(*id));
+        let gone: Vec<Task> = gone.map(|(_, worker)| worker.as_last_wanted()).collect();
+        disowned::keep_volumes(&self.node, &gone, self.assigned.tasks()).await;
+        for task in gone {
+            self.forget(&task.id);
         }
         // Before the workers: what they pick must not be what a service has just published.
         if let Err(error) = self.node.statuses.save_assignments(self.assigned.to_message()) {

@@ -28,7 +28,12 @@ fn what_was_written_in_a_container_runs_on_another_host() {
 
     let archive = agent.dir().join("web.tar").display().to_string();
     agent.must(&["save", "-o", &archive, "web"]);
-    assert_eq!(other.must(&["load", "-i", &archive]), "Loaded image: web:2\n");
+    other.import_busybox();
+    other.must(&["tag", "busybox", "web:2"]);
+    let loaded = other.ends(0, &["load", "-i", &archive]);
+    assert_eq!(loaded.stdout, "Loaded image: web:2\n");
+    assert!(loaded.stderr.starts_with("warning: web:2 was image "), "{loaded:?}");
+    assert_eq!(other.ends(0, &["load", "-i", &archive]).stderr, "");
     let details: Value = serde_json::from_str(&other.must(&["image", "inspect", "web:2"])).unwrap();
     assert_eq!(details[0]["Id"], id.trim());
     let ran = other.must(&["run", "--rm", "web:2", "sh", "-c", "cat /new/f; echo $A$B; ls /"]);

@@ -335,6 +335,53 @@ fn a_backup_begins_the_cluster_on_another_host() {
 }
 
 #[test]
+fn volumes_without_a_name_outlast_a_backup_that_knows_none_of_their_tasks() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut cluster = Managers::start(1, 1);
+    let (manager, worker) = (&cluster.managers[0], &cluster.workers[0]);
+    let create = |name: &str| {
+        let create = ["service", "create", "-q", "--name", name, "--stop-grace-period", "0s"];
+        let rest = ["--constraint", "node.role==worker", "--mount", "dst=/data", "busybox"];
+        manager.must(&[&create[..], &rest, &["sleep", "1000"]].concat());
+        worker.must(&["exec", name, "sh", "-c", &format!("echo {name} >/data/file")]);
+    };
+    let outlive_history = || {
+        (0..7).for_each(|_| drop(manager.must(&["service", "update", "-q", "--force", "known"])));
+    };
+    create("known");
+    outlive_history();
+    let backup = tempfile::tempdir().unwrap();
+    let file = backup.path().join("backup").display().to_string();
+    manager.must(&["cluster", "backup", &file]);
+    outlive_history();
+    create("later");
+    let newest = worker.must(&["ps", "-q"]);
+    cluster.managers[0].end("-9");
+    drop(cluster.managers.remove(0));
+    let host = cluster.switch.host(1);
+    host.announce();
+    let mut restored = Agent::on(host, &["--name", "m2", "--restore", &file]);
+    restored.restart();
+    let worker = &cluster.workers[0];
+    let is_backups = |ids: &String| ids.lines().count() == 1 && !newest.contains(ids.trim());
+    until("the backup's task runs", || worker.must(&["ps", "-q"]), is_backups);
+    let read = || worker.ctl(&["exec", "known", "cat", "/data/file"]).stdout;
+    until("it has its slot's volume", read, |text| text == "known\n");
+    restored.must(&["service", "rm", "known"]);
+    let volumes = || worker.must(&["volume", "ls", "-q"]);
+    until("that goes with its service", volumes, |all| all.lines().count() == 1);
+    let mount = format!("{}:/data", volumes().trim());
+    assert_eq!(
+        worker.must(&["run", "--rm", "-v", &mount, "busybox", "cat", "/data/file"]),
+        "later\n"
+    );
+    cluster.managers.push(restored);
+}
+
+#[test]
 fn a_locked_manager_needs_its_key_and_its_containers_go_on() {
     let _turn = turn();
     if skip() {

@@ -353,6 +353,15 @@ services:
     let mounts = agent.must(&["exec", "side", "cat", "/proc/mounts"]);
     let at = |place| mounts.lines().filter(|line| line.contains(place)).collect::<Vec<_>>();
     assert!(at(" /code ")[0].contains(" ro,") && at(" /keys ").len() == 1, "{mounts}");
+
+    // The slot keeps it for a rollback.
+    agent.must(&["service", "update", "-q", "--mount-rm", "/code", "app_app"]);
+    agent.must(&["service", "update", "-q", "--force", "app_side"]);
+    let mounts = agent.must(&["exec", "side", "cat", "/proc/mounts"]);
+    assert!(!mounts.contains(" /code "), "{mounts}");
+    agent.must(&["service", "rollback", "-q", "app_app"]);
+    agent.must(&["service", "update", "-q", "--force", "app_side"]);
+    assert!(agent.must(&["exec", "side", "cat", "/proc/mounts"]).contains(" /code "));
 }
 
 #[test]

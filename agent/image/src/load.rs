@@ -80,6 +80,8 @@ pub struct Loaded {
     pub id: Digest,
     /// Names that it has been given, in their short form.
     pub names: Vec<String>,
+    /// Those of them that meant another image until now, each with that one's id.
+    pub taken_from: BTreeMap<String, Digest>,
 }
 
 impl From<TarError> for ImageError {
@@ -386,9 +388,13 @@ impl Packed {
             manifests: self.manifests,
             platform: Platform::host(),
         };
+        let before = store.catalog.current();
         let id = store.keep_image(documents, &names, None)?;
+        let holders =
+            names.iter().filter_map(|name| Some((name.familiar(), before.by_reference(name)?)));
+        let taken_from = holders.filter(|(_, holder)| *holder != id).collect();
         tracing::info!(id = %id, "image loaded");
-        Ok(Loaded { id, names: names.iter().map(Reference::familiar).collect() })
+        Ok(Loaded { id, names: names.iter().map(Reference::familiar).collect(), taken_from })
     }
 }
 

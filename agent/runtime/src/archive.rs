@@ -35,11 +35,11 @@ use input::Input;
 use view::View;
 
 use crate::init::enter_user_namespace;
-use crate::init::mounts::{bind, hide, mount_root};
+use crate::init::mounts::{bind, hide, mount_overlay, mount_root};
 use crate::init::nesting::Nesting;
 use crate::layer::{self, Mounted};
-use crate::plan::Rootfs;
-use crate::root::Root;
+use crate::plan::{IdRange, Rootfs};
+use crate::shim::user_namespace;
 use crate::{shim, sys};
 
 /// `argv[0]` of such a process.
@@ -81,6 +81,8 @@ pub struct StoppedFiles {
     pub covered: Vec<PathBuf>,
     /// Its root can't be written to.
     pub read_only: bool,
+    /// The host's ids that its own users have; a copy has no more rights than their root.
+    pub users: Option<IdRange>,
 }
 
 /// Whose files.
@@ -245,7 +247,7 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
             nix::unistd::chdir("/").map_err(say)?;
         }
         Files::Stopped(files, at) => {
-            mount_stopped(files, at, bare)?;
+            user = mount_stopped(files, at, bare)?;
             nix::unistd::chdir(at).map_err(say)?;
         }
     }
@@ -274,20 +276,26 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
     Folder::at(Path::new("/")).map_err(words)
 }
 
-/// As the container has them when it runs.
-fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<(), String> {
+/// As the container has them when it runs. Returns the user namespace that they are mounted for.
+fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<fs::File>, String> {
     let none = None::<&str>;
     let say = |error: nix::Error| error.to_string();
     unshare(CloneFlags::CLONE_NEWNS).map_err(say)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).map_err(say)?;
-    mount_root(at, &files.rootfs)?;
     if bare {
-        return Ok(());
+        return mount_overlay(at, &files.rootfs).map(|()| None);
     }
-    let root = Root::at(at).map_err(|error| error.to_string())?;
+    let user = files.users.map(|ids| user_namespace::make(ids, 0)).transpose()?;
+    let user = user.map(|made| made.user);
+    let handle = user.as_ref().map(AsFd::as_fd);
+    if user.is_some() {
+        // Room for the mapped layers, which the root then covers.
+        mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), none).map_err(say)?;
+    }
+    let root = mount_root(at, &files.rootfs, at, files.users.zip(handle))?;
     let mut nesting = Nesting::default();
     for mount in &files.mounts {
-        match bind(&root, &mut nesting, mount) {
+        match bind(&root, &mut nesting, mount, handle) {
             // Its place is missing in a folder that can only be read, where none is made.
             Err(error) if error.raw_os_error() == Some(libc::EROFS) => {}
             bound => bound
@@ -301,5 +309,5 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<(), Stri
         let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
         mount(none, at, none, flags, none).map_err(say)?;
     }
-    Ok(())
+    Ok(user)
 }

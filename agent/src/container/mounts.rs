@@ -13,7 +13,7 @@ use shoal_image::{Snapshot, remove_tree};
 use shoal_proto::host_path::names_file;
 use shoal_proto::tmpfs;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
-use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
+use shoal_runtime::{Filling, Namespaces, Rootfs, StoppedFiles, VolumeFiles, spec};
 
 use super::images;
 use super::sources::{Source, Sources};
@@ -191,9 +191,6 @@ fn is_file(snapshot: &Snapshot, target: &str) -> bool {
 
 /// What a container that does not run shows of its files: its layers, its volumes and what it has of the
 /// host's, as it does when it runs. Other images are mounted for a run alone.
-///
-/// Where its root is nobody on the host, what is the host's can only be read: a link of the image's could lead
-/// there, and who copies files into the container is the host's root.
 pub(crate) fn stopped_files(
     node: &Node,
     id: &str,
@@ -213,26 +210,15 @@ pub(crate) fn stopped_files(
         let target = mount.target.clone();
         hides.then(|| Mount { r#type: MountType::Tmpfs.into(), target, ..Mount::default() })
     });
-    let mut mounts: Vec<Mount> = kept.collect();
+    let mounts: Vec<Mount> = kept.collect();
     // A link of the image's can lead any of the rest into one of those.
     let others = all.iter().filter(|one| mounts.iter().all(|kept| kept.target != one.target));
     let covered =
         others.map(|one| PathBuf::from(&one.target)).chain(payloads::targets(spec)).collect();
-    if has_own_users(node, spec) {
-        let is_hosts = |mount: &&mut Mount| match volume(&node.volumes, id, mount) {
-            Some(name) => node.volumes.source(&name).is_ok_and(|source| source.is_of_host()),
-            None => true,
-        };
-        for mount in mounts.iter_mut().filter(is_hosts) {
-            mount.read_only = true;
-            if mount.recursive == "writable" {
-                mount.recursive.clear();
-            }
-        }
-    }
+    let users = super::users::ids(node, id, spec, &Namespaces::default())?;
     let sources = Sources::of(node, id, &all, spec);
     let mounts = build(node, id, &mounts, &sources)?;
-    Ok(StoppedFiles { rootfs, mounts, covered, read_only: spec.read_only })
+    Ok(StoppedFiles { rootfs, mounts, covered, read_only: spec.read_only, users })
 }
 
 /// With the files that a container is given. They come last, since a volume would hide them, also by a link of the

@@ -12,6 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use shoal_image::Image;
 use shoal_proto::v1::{Predecessor, RestartCondition, Task, TaskState, TaskStatus};
 
+use crate::container;
 use crate::node::Node;
 
 /// Of a task that has had no container.
@@ -107,6 +108,7 @@ pub(super) async fn take_over(
         let handed_over = handed_over.map_err(std::io::Error::from).flatten();
         handed_over.map_err(|error| format!("the volumes of {older}: {error}"))?;
     }
+    set_aside(node, task, image).await?;
     let mut goes_on = false;
     let mut had_layer = false;
     for older in &ended {
@@ -138,20 +140,41 @@ pub(super) async fn take_over(
     Ok(Inheritance { lineage: lineage.unwrap_or(own), afresh })
 }
 
+/// Marks the volumes that a task only keeps for a rollback: its own spec and image have no place for them.
+async fn set_aside(node: &Node, task: &Task, image: &Image) -> Result<(), String> {
+    let mounts = container::wanted(&super::described(node, task)?, &image.config)?;
+    let (node, id) = (node.clone(), task.id.clone());
+    let marked = tokio::task::spawn_blocking(move || {
+        let mounted =
+            mounts.iter().filter_map(|mount| container::volume(&node.volumes, &id, mount));
+        node.volumes.set_aside(&id, &mounted.collect::<Vec<_>>())
+    });
+    let marked = marked.await.map_err(std::io::Error::from).flatten();
+    marked.map_err(|error| format!("the volumes of earlier tasks: {error}"))
+}
+
 /// The last that has gone on with the slot's files here while this one got ready, of which that was not told.
 fn stand_in(node: &Node, task: &Task) -> Option<String> {
     if task.predecessors.is_empty() {
         return None;
     }
-    let made = |task: &Task| task.meta.map_or(0, |meta| meta.created_version);
     let is_later = |one: &Task| {
-        (&one.service_id, one.slot, one.job_iteration)
-            == (&task.service_id, task.slot, task.job_iteration)
+        is_same_slot(one, task)
             && made(one) > made(task)
             && desired(one) < TaskState::Remove
             && node.statuses.status(&one.id).is_some_and(|status| status.lineage != NO_LINEAGE)
     };
     super::all(node).into_iter().filter(is_later).max_by_key(made).map(|one| one.id)
+}
+
+pub(super) fn is_same_slot(one: &Task, other: &Task) -> bool {
+    (&one.service_id, one.slot, one.job_iteration)
+        == (&other.service_id, other.slot, other.job_iteration)
+}
+
+/// When a task was made, in the order of the managers' log.
+pub(super) fn made(task: &Task) -> u64 {
+    task.meta.map_or(0, |meta| meta.created_version)
 }
 
 /// Takes the writable layer away of one that has ended, unless another attempt may come for it.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use shoal_proto::v1::{ContainerSpec, Mount, Task};
 
+use super::inheritance::made;
 use super::payloads;
 use crate::container::clean;
 use crate::node::Node;
@@ -68,9 +69,7 @@ fn owner<'a>(node: &Node, here: &'a [Task], task: &Task, service: &str) -> Optio
     };
     let wanted = lineage(&chosen.task_id);
     let tasks = here.iter().filter(|one| one.service_name == service && one.slot == chosen.slot);
-    let ranked = tasks.filter_map(|one| {
-        let made = one.meta.map_or(0, |meta| meta.created_version);
-        Some(((!one.spent, Some(lineage(&one.id)?) == wanted, made), one))
-    });
+    let ranked = tasks
+        .filter_map(|one| Some(((!one.spent, Some(lineage(&one.id)?) == wanted, made(one)), one)));
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, one)| one)
 }

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::inheritance::{self, Claim};
 use super::stop::stop;
-use super::{assigned, cleanup, container, fence};
+use super::{assigned, cleanup, container, disowned, fence};
 use crate::container::{UNKNOWN_END, health, hook};
 use crate::node::{Node, shorten};
 
@@ -161,6 +161,10 @@ impl Worker {
             Ok(_) => return Err(Refusal::Unwanted),
             // The agent ends: the next one goes on from here.
             Err(_) => std::future::pending().await,
+        }
+        tokio::select! {
+            () = disowned::until_ended(&self.node, &self.task) => {}
+            () = Self::until_unwanted(&mut desired) => return Err(Refusal::Unwanted),
         }
         // Before it counts as started, as an agent that starts anew would take it for lost.
         self.until_on_disk().await?;

@@ -11055,12 +11055,18 @@ impl ::prost::Name for ImageArchive {
         "/shoal.v1.ImageArchive".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LoadedImage {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Those of its names that meant another image until now, each with that one's id.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub taken_from: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for LoadedImage {
     const NAME: &'static str = "LoadedImage";

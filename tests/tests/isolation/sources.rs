@@ -1,7 +1,7 @@
 //! A container that can write to a folder on the way to something that it is given, and puts a link there for its next start.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -168,6 +168,64 @@ fn with_users_of_its_own_nothing_is_reached_behind_a_closed_folder() {
     let home = lab.ctl(&[&run[..], &[&format!("{text}/closed:/x"), &image]].concat());
     assert!(!home.stdout.contains("/secret"), "{home:?}");
     lab.judge();
+}
+
+#[test]
+fn a_copy_has_the_rights_of_the_containers_root_also_when_that_has_ended() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = share(&lab, &["closed", "own"]);
+    fs::copy(lab.flag(), share.join("closed/flag")).unwrap();
+    fs::set_permissions(share.join("closed"), PermissionsExt::from_mode(0o700)).unwrap();
+    chown(share.join("own"), Some(REMAPPED_ROOT), Some(REMAPPED_ROOT)).unwrap();
+    let run = ["run", "--name", "job", "--userns", "remapped", "-v", "kept:/v", "-v"];
+    let script = "ln -s /h/closed /out; touch /v/f /f; chown 7:8 /v/f /f";
+    lab.agent
+        .must(&[&run[..], &[&format!("{text}:/h"), &lab.plain(), "sh", "-c", script]].concat());
+    let results = lab.agent.dir().join("results");
+    let to = results.to_str().unwrap();
+    let refused = lab.ctl(&["cp", "job:/out/.", to]);
+    assert!(refused.code != 0 && !results.join("flag").exists(), "{refused:?}");
+    let file = lab.agent.file("given", "given");
+    assert_ne!(lab.ctl(&["cp", &file, "job:/h/given"]).code, 0);
+    for place in ["job:/h/own/given", "job:/v/given", "job:/given"] {
+        lab.agent.must(&["cp", &file, place]);
+    }
+    assert_eq!(fs::metadata(share.join("own/given")).unwrap().uid(), REMAPPED_ROOT);
+    assert_eq!(lab.run(&["-v", "kept:/v"], &["stat", "-c%u", "/v/given"]).stdout, "0\n");
+    for (path, owner) in [("job:/f", 7), ("job:/v/f", 7), ("job:/given", 0)] {
+        let copy = format!("{to}-copy");
+        lab.agent.must(&["cp", "-a", path, &copy]);
+        assert_eq!(fs::metadata(copy).unwrap().uid(), owner, "{path}");
+    }
+}
+
+#[test]
+fn a_file_is_mounted_over_a_link_to_nothing() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let image = lab.image("resolved", json!({}), |root| {
+        for name in ["etc/resolv.conf", "etc/localtime", "data"] {
+            symlink("/run/nothing/here", root.join(name)).unwrap();
+        }
+    });
+    let zone = format!("{}:/etc/localtime:ro", lab.agent.file("zone", "the zone\n"));
+    let script = "cat /etc/localtime /etc/resolv.conf; test ! -e /run/nothing";
+    for users in ["host", "remapped"] {
+        let run = ["run", "--rm", "--userns", users, "-v", &zone, &image, "sh", "-c", script];
+        let said = lab.agent.must(&run);
+        assert!(said.starts_with("the zone\n") && said.contains("nameserver"), "{said}");
+    }
+    let refused = lab.ctl(&["run", "--rm", "-v", "/data", &image, "true"]);
+    assert!(refused.stderr.contains("the link /data leads to nothing"), "{refused:?}");
+}
+
+#[test]
+fn an_image_that_is_called_like_a_folder_of_the_hosts_leads_no_mount_out_of_itself() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let image = lab.image("linking", json!({}), |root| symlink("/tmp", root.join("x")).unwrap());
+    lab.agent.must(&["tag", &image, "dev"]);
+    let mounts = ["--mount", "type=image,source=dev,target=/m", "-v", "data:/m/x"];
+    let refused = lab.run(&mounts, &["true"]);
+    assert!(refused.stderr.contains("leads out of that"), "{refused:?}");
 }
 
 /// Its maker chooses how an image's id begins.

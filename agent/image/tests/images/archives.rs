@@ -63,8 +63,11 @@ async fn saved_images_are_the_same_when_they_are_loaded() {
         let other = Store::new().await;
         let mut loaded = load(&other, &archive).await.unwrap();
         loaded.sort_by_key(|one| one.names.clone());
-        let want = [("app:1", &one), ("app:2", &two)]
-            .map(|(name, built)| Loaded { id: built.id(), names: vec![name.to_owned()] });
+        let want = [("app:1", &one), ("app:2", &two)].map(|(name, built)| Loaded {
+            id: built.id(),
+            names: vec![name.to_owned()],
+            taken_from: [].into(),
+        });
         assert_eq!(loaded, want);
         let found = other.store.resolve("app:1").await.unwrap().unwrap();
         assert_eq!(found.manifest_digest, one.digest(), "the manifest is another");
@@ -74,7 +77,7 @@ async fn saved_images_are_the_same_when_they_are_loaded() {
         assert_eq!(save(&other, &["app"]).await, save(&store, &["app"]).await);
     }
     let nameless = load(&Store::new().await, &save(&store, &[one.id().short()]).await).await;
-    assert_eq!(nameless.unwrap(), [Loaded { id: one.id(), names: vec![] }]);
+    assert_eq!(nameless.unwrap(), [Loaded { id: one.id(), names: vec![], taken_from: [].into() }]);
 }
 
 #[tokio::test]
@@ -139,7 +142,7 @@ async fn older_archives_of_docker_and_layouts_of_others_are_read() {
     let store = Store::new().await;
     let loaded = load(&store, &old).await.unwrap();
     let names = vec!["old/app:1".to_owned(), "localhost:5000/app:2".to_owned()];
-    assert_eq!(loaded, [Loaded { id: built.id(), names }]);
+    assert_eq!(loaded, [Loaded { id: built.id(), names, taken_from: [].into() }]);
 
     // For several platforms, of which this host's is there.
     let (own, arm) = (image(&[layer(&[("a", "x")], Packed::Gzip)]), image_for("s390x", &[]));
@@ -158,7 +161,7 @@ async fn older_archives_of_docker_and_layouts_of_others_are_read() {
         let mut all: Vec<(&str, &[u8])> = vec![("index.json", top.as_bytes())];
         all.extend(paths.iter().map(String::as_str).zip(files.map(Vec::as_slice)));
         let loaded = load(&store, &archive(&all, &[])).await.unwrap();
-        assert_eq!(loaded, [Loaded { id: own.id(), names: want }]);
+        assert_eq!(loaded, [Loaded { id: own.id(), names: want, taken_from: [].into() }]);
     }
 }
 

@@ -9,7 +9,7 @@ use nix::mount::{MntFlags, umount2};
 use oci_spec::runtime::Mount;
 
 use super::mount_options::Options;
-use super::mounts::{mount_layers, mount_root, open_part};
+use super::mounts::{mount_layers, mount_overlay, open_part};
 use super::ownership;
 use crate::plan::Rootfs;
 use crate::spec::{LAYERS, UPPER, WORK};
@@ -38,8 +38,8 @@ pub(super) fn tree(
             let rootfs = Rootfs::Overlay { lower: layers, upper, work, is_volatile: true };
             match user {
                 Some(user) => ownership::map_layers(&rootfs, mapped, user)
-                    .and_then(|rootfs| mount_root(at, &rootfs)),
-                None => mount_root(at, &rootfs),
+                    .and_then(|rootfs| mount_overlay(at, &rootfs)),
+                None => mount_overlay(at, &rootfs),
             }
         }
         _ => {

@@ -20,7 +20,7 @@ use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, statx};
 use shoal_files::Folder;
 
 use super::mount_options::Options;
-use super::nesting::{Nesting, inside_procfs, is_kernels, linked_by_the_image};
+use super::nesting::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_image};
 use super::{hooks, image, ownership, processes, propagation, shared_memory};
 use crate::plan::{IdRange, Plan, Rootfs};
 use crate::root::{NULL, Root, is_procfs};
@@ -86,17 +86,7 @@ pub(super) fn set_up(
             *tree = Some(image.map_err(|error| say(entry, error))?);
         }
     }
-    match (plan.ids, user) {
-        (Some(ids), Some(user)) => {
-            let mapped = ownership::map_layers(&plan.rootfs, &dir.join("layers"), user)?;
-            // All that is made from here on is the container's root's.
-            ownership::make_as(ids)?;
-            mount_root(&at, &mapped)?;
-        }
-        _ => mount_root(&at, &plan.rootfs)?,
-    }
-    let root = Root::at(&at).map_err(|error| format!("open {}: {error}", at.display()))?;
-    let root = root.with_users(plan.ids);
+    let root = mount_root(&at, &plan.rootfs, &dir.join("layers"), plan.ids.zip(user))?;
     make_marks(&root).map_err(|error| format!("make /.dockerenv and /etc/mtab: {error}"))?;
     let mut nesting = Nesting::default();
     for (entry, tree) in entries().zip(trees) {
@@ -135,7 +125,27 @@ fn check_later_places(root: &Root, plan: &Plan) -> Result<(), String> {
     Ok(())
 }
 
-pub(crate) fn mount_root(root: &Path, rootfs: &Rootfs) -> Result<(), String> {
+/// Mounts a container's layers. For one with `users` of its own they are first shown with mapped owners below `mapped`,
+/// and all that this process makes from then on is the container's root's.
+pub(crate) fn mount_root(
+    at: &Path,
+    rootfs: &Rootfs,
+    mapped: &Path,
+    users: Option<(IdRange, BorrowedFd<'_>)>,
+) -> Result<Root, String> {
+    match users {
+        Some((ids, user)) => {
+            let mapped = ownership::map_layers(rootfs, mapped, user)?;
+            ownership::make_as(ids)?;
+            mount_overlay(at, &mapped)?;
+        }
+        None => mount_overlay(at, rootfs)?,
+    }
+    let root = Root::at(at).map_err(|error| format!("open {}: {error}", at.display()))?;
+    Ok(root.with_users(users.map(|(ids, _)| ids)))
+}
+
+pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), String> {
     let Rootfs::Overlay { lower, upper, work, is_volatile } = rootfs;
     // Whatever the kernel's defaults are: all that has changed is in the upper folder, so that it can be
     // told, copied and made a layer of. With an index, any login that keeps an ended container's mounts would keep it from starting.
@@ -214,12 +224,17 @@ fn is_folder(opened: &OwnedFd) -> io::Result<bool> {
 
 /// Shows a file or folder of the host's below the root of a container that does not run. A tmpfs has nothing then, and
 /// takes nothing.
-pub(crate) fn bind(root: &Root, nesting: &mut Nesting, entry: &Mount) -> io::Result<()> {
+pub(crate) fn bind(
+    root: &Root,
+    nesting: &mut Nesting,
+    entry: &Mount,
+    user: Option<BorrowedFd<'_>>,
+) -> io::Result<()> {
     if entry.typ().as_deref() == Some("tmpfs") {
         let (target, kind) = (place(root, nesting, entry.destination(), false)?.0, Some("tmpfs"));
         return Ok(mount(kind, &by_fd(&target), kind, MsFlags::MS_RDONLY, NONE)?);
     }
-    attach(root, nesting, entry, &clone_source(entry)?, None)
+    attach(root, nesting, entry, &clone_source(entry)?, user)
 }
 
 fn attach(
@@ -310,9 +325,12 @@ fn place(
     path: &Path,
     is_file: bool,
 ) -> io::Result<(OwnedFd, PathBuf)> {
-    let place = nesting.take_place(root, path)?;
+    let Place { path: place, is_link } = nesting.take_place(root, path, is_file)?;
     let (outer, rest) = nesting.within(root, &place)?;
-    let target = open_target(&outer, &rest, is_file)?;
+    let target = match is_link {
+        true => outer.open_plain(&rest, OFlags::PATH | OFlags::NOFOLLOW)?,
+        false => open_target(&outer, &rest, is_file)?,
+    };
     if nesting.has_shared {
         propagation::check_place(target.as_fd())?;
     }

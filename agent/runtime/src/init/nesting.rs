@@ -13,6 +13,7 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{AtFlags, OFlags, StatxFlags, readlinkat, statx};
 use rustix::io::Errno;
+use shoal_files::excerpt::excerpt;
 use shoal_files::shared::is_hosts_own;
 
 use crate::root::{Root, is_procfs};
@@ -43,14 +44,33 @@ struct Outer {
     source: Option<PathBuf>,
 }
 
+/// Where a mount goes.
+pub(super) struct Place {
+    pub(super) path: PathBuf,
+    /// Its last name is a link to nothing, which the mount covers.
+    pub(super) is_link: bool,
+}
+
 impl Nesting {
     /// Where a mount goes. One at the same place is hidden from now on, as when both /run and /var/run are asked for.
+    /// A file goes over a link that leads to nothing, as /etc/resolv.conf and /etc/localtime do in many images.
     ///
     /// # Errors
     /// Those of [`Self::find_place`]. The place is the root itself, where the command would not see what is mounted, and an
     /// exec nothing but; or it is around a mount that has come first, as their paths did not tell.
-    pub(super) fn take_place(&mut self, root: &Root, path: &Path) -> io::Result<PathBuf> {
-        let place = self.find_place(root, path)?;
+    pub(super) fn take_place(
+        &mut self,
+        root: &Root,
+        path: &Path,
+        is_file: bool,
+    ) -> io::Result<Place> {
+        let (place, is_link) = match self.find_place(root, path) {
+            Err(error) if is_file && error.kind() == io::ErrorKind::NotFound => {
+                let (folder, name) = shoal_files::split(path);
+                (self.find_place(root, folder)?.join(name), true)
+            }
+            found => (found?, false),
+        };
         if place.parent().is_none() {
             return Err(io::Error::other("by the image's links that is the root itself"));
         }
@@ -64,7 +84,7 @@ impl Nesting {
         self.outers.retain(|outer| !outer.place.starts_with(&place));
         self.mounted.retain(|(_, other)| !other.starts_with(&place));
         self.mounted.push((path.to_owned(), place.clone()));
-        Ok(place)
+        Ok(Place { path: place, is_link })
     }
 
     /// What a path means now.
@@ -166,9 +186,16 @@ impl Walk<'_> {
         if is_procfs(self.open_here()?.as_fd())? {
             return Err(inside_procfs());
         }
+        let link = self.here.join(name);
         self.go(target)?;
         // Nothing is made where a link says.
-        self.open_here().map(drop)
+        self.open_here().map(drop).map_err(|error| match error.kind() {
+            kind @ io::ErrorKind::NotFound => {
+                let link = excerpt(&link.to_string_lossy());
+                io::Error::new(kind, format!("the link {link} leads to nothing"))
+            }
+            _ => error,
+        })
     }
 
     /// Whether the image has this link too, in whatever words: as `/var/run` in a volume at `/var`.

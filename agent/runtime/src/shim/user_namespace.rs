@@ -32,7 +32,7 @@ pub(super) fn owned(namespaces: u64) -> u64 {
 }
 
 /// Makes the user namespace with the ids of `range`, and in it `namespaces` (clone flags).
-pub(super) fn make(range: IdRange, namespaces: u64) -> Result<UserNamespace, String> {
+pub(crate) fn make(range: IdRange, namespaces: u64) -> Result<UserNamespace, String> {
     let say = |error: std::io::Error| format!("make a user namespace: {error}");
     let (mut here, there) = UnixStream::pair().map_err(say)?;
     let owner = any(range);

@@ -40,6 +40,7 @@ pub(super) fn a_start_waits_for_copies_but_not_for_ever(fixture: &Fixture) {
             mounts: Vec::new(),
             covered: Vec::new(),
             read_only: false,
+            users: None,
         })
     };
     fixture.tokio.block_on(async {

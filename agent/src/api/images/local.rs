@@ -128,8 +128,11 @@ pub(super) async fn load(
         loaded = node.images.load(archive) => loaded.map_err(|error| refused(&error))?,
         () = caller.gone() => return Err(Status::cancelled("nobody waits for the images any more")),
     };
-    let image =
-        |one: shoal_image::Loaded| v1::LoadedImage { id: one.id.to_string(), names: one.names };
+    let image = |one: shoal_image::Loaded| v1::LoadedImage {
+        id: one.id.to_string(),
+        names: one.names,
+        taken_from: one.taken_from.into_iter().map(|(name, id)| (name, id.to_string())).collect(),
+    };
     Ok(v1::LoadImagesResponse { images: loaded.into_iter().map(image).collect() })
 }
 

@@ -18,6 +18,10 @@ pub(super) const TARGET: &str = "target.json";
 const USERS: &str = "users";
 /// In such a file: that container has asked for the volume by its name, and does not take it along.
 const GUEST: &str = "guest";
+/// In such a file: that container has inherited the volume and hands it on, but does not mount it.
+const ASIDE: &str = "aside";
+/// Beside the volume's files: it goes with no container.
+const KEPT: &str = "kept";
 /// Before the name that an heir's own volume would have: a link to the one that it has instead.
 const INHERITED: &str = ".inherited-";
 /// Digits that tell a container's own volumes apart.
@@ -77,10 +81,14 @@ impl Volumes {
         Ok(all)
     }
 
-    /// Those of one container, each with its place there.
+    fn owned_by(&self, container: &str) -> io::Result<Vec<String>> {
+        Ok(self.by_owner().map_err(io::Error::other)?.remove(container).unwrap_or_default())
+    }
+
+    /// Those of its own that a container mounts, each with its place there.
     pub(crate) fn own(&self, container: &str) -> io::Result<Vec<(String, String)>> {
-        let own = self.by_owner().map_err(io::Error::other)?.remove(container);
-        let placed = own.into_iter().flatten().map(|name| {
+        let is_mounted = |name: &String| self.note(name, container).as_deref() != Some(ASIDE);
+        let placed = self.owned_by(container)?.into_iter().filter(is_mounted).map(|name| {
             let target = fs::read(self.dir.join(&name).join(TARGET))?;
             Ok::<_, io::Error>((name, serde_json::from_slice(&target)?))
         });
@@ -90,7 +98,7 @@ impl Volumes {
     /// Makes a container's own volumes another's too, where that has none at the same places.
     pub(crate) fn hand_over(&self, from: &str, to: &str) -> io::Result<()> {
         let _changing = self.changing();
-        for name in self.by_owner().map_err(io::Error::other)?.remove(from).unwrap_or_default() {
+        for name in self.owned_by(from)? {
             let own = format!("{to}{}", &name[name.len() - PLACE - 1..]);
             if self.inherited(&own).is_none() && !self.folder(&own).exists() {
                 // First, so that no link leads to what may go.
@@ -99,6 +107,21 @@ impl Volumes {
             }
         }
         Ok(())
+    }
+
+    /// Notes which of its own volumes a container does not mount.
+    pub(crate) fn set_aside(&self, container: &str, mounted: &[String]) -> io::Result<()> {
+        let _changing = self.changing();
+        let mut aside =
+            self.owned_by(container)?.into_iter().filter(|name| !mounted.contains(name));
+        aside.try_for_each(|name| self.write_user(&name, container, ASIDE))
+    }
+
+    /// Has a container's own volumes stay when it has gone, until somebody removes them.
+    pub(crate) fn keep(&self, container: &str) -> io::Result<()> {
+        let _changing = self.changing();
+        let own = self.owned_by(container)?;
+        own.iter().try_for_each(|name| fs::write(self.folder(name).join(KEPT), ""))
     }
 
     /// Notes that a container has the volume, which may have been made for another. One with a name stays in any case.
@@ -120,6 +143,10 @@ impl Volumes {
         fs::write(users.join(container), note)
     }
 
+    fn note(&self, name: &str, container: &str) -> Option<String> {
+        fs::read_to_string(self.folder(name).join(USERS).join(container)).ok()
+    }
+
     fn users(&self, name: &str) -> Vec<String> {
         let users = fs::read_dir(self.dir.join(name).join(USERS)).into_iter().flatten();
         users.filter_map(|user| user.ok()?.file_name().into_string().ok()).collect()
@@ -139,10 +166,10 @@ impl Volumes {
         }
         for name in entries.iter().filter(|name| is_anonymous(name)) {
             let note = self.dir.join(name).join(USERS).join(container);
-            let was_no_guest = fs::read(&note).is_ok_and(|note| note.is_empty());
+            let was_no_guest = self.note(name, container).is_some_and(|note| note != GUEST);
             let was_its = fs::remove_file(&note).is_ok() && was_no_guest
                 || Self::owner(name) == Some(container);
-            if !was_its || !removes {
+            if !was_its || !removes || self.folder(name).join(KEPT).exists() {
                 continue;
             }
             match self.remove(name, || Ok(self.users(name))) {

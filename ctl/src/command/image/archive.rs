@@ -62,6 +62,13 @@ pub(in crate::command) async fn load(client: &mut Client, args: Load) -> anyhow:
     };
     let loaded = Archive::open(args.input.as_deref())?.give(load).await?;
     for image in loaded.images {
+        for (name, before) in &image.taken_from {
+            output::note(format!(
+                "warning: {name} was image {before}; containers and services made from now on get the archive's. \
+                 To take that back: ctl tag {before} {name}",
+                before = short_id(before, false)
+            ));
+        }
         match &image.names[..] {
             [] => output::line(format!("Loaded image ID: {}", short_id(&image.id, true)))?,
             names => {
