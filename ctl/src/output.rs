@@ -72,7 +72,7 @@ pub(crate) fn note(text: impl Display) {
 pub(crate) fn record(value: &Value) {
     match io::stderr().is_terminal() {
         true => note(value),
-        false => eprintln!("{value}"),
+        false => eprintln!("{}", harmless_json(&value.to_string())),
     }
 }
 
@@ -161,7 +161,7 @@ pub(crate) fn json_text(text: &str) -> anyhow::Result<()> {
 }
 
 /// JSON escapes only the first of the control characters by itself; U+009B begins a terminal's command too.
-fn harmless_json(text: &str) -> String {
+pub(crate) fn harmless_json(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
         match letter {

@@ -18,6 +18,8 @@ fn what_was_written_in_a_container_runs_on_another_host() {
     agent.import_busybox();
     agent.must(&["run", "-d", "--name", "web", "-e", "A=1", "busybox", "sleep", "1000"]);
     agent.must(&["exec", "web", "sh", "-c", "mkdir /new; echo hi >/new/f; rm -r /tmp"]);
+    agent.must(&["exec", "web", "sh", "-c", "rm /etc/mtab; echo own >/etc/mtab"]);
+    assert!(agent.must(&["diff", "web"]).contains("A /etc/mtab\n"));
     let id = agent.must(&["commit", "-m", "why", "-c", "ENV B=$A", "web", "web:2"]);
     // From now on it outlives a power cut: the container may be removed next.
     let index = fs::read_to_string(agent.dir().join("data/images/index.json")).unwrap();
@@ -38,6 +40,8 @@ fn what_was_written_in_a_container_runs_on_another_host() {
     assert_eq!(details[0]["Id"], id.trim());
     let ran = other.must(&["run", "--rm", "web:2", "sh", "-c", "cat /new/f; echo $A$B; ls /"]);
     assert!(ran.starts_with("hi\n11\n") && !ran.contains("tmp"), "{ran}");
+
+    assert_eq!(other.must(&["run", "--rm", "web:2", "cat", "/etc/mtab"]), "own\n");
 
     // By the names that people know; what runs needs no name of its image.
     agent.must(&["rmi", "busybox", "-f"]);

@@ -365,6 +365,43 @@ services:
 }
 
 #[test]
+fn a_container_among_anothers_processes_ends_with_its_command_while_no_agent_runs() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::start();
+    agent.import_busybox();
+    let folder = project(&agent, "shared", "");
+    agent.must(&["run", "-d", "--name", "main", "busybox", "sleep", "1000"]);
+    let main = agent.must(&["inspect", "-f", "{{.State.Pid}}", "main"]);
+    let processes = || {
+        let all = fs::read_dir(format!("/proc/{}/root/proc", main.trim())).unwrap().flatten();
+        let lines = all.filter_map(|one| fs::read_to_string(one.path().join("cmdline")).ok());
+        lines.filter(|line| line == "sleep\x001001\0").count()
+    };
+    let script = "sleep 1001 & until [ -e /h/end ]; do sleep 0.1; done";
+    let mount = format!("{}:/h", folder.display());
+    agent.must(&[
+        "run",
+        "-d",
+        "--pid",
+        "container:main",
+        "-v",
+        &mount,
+        "busybox",
+        "sh",
+        "-c",
+        script,
+    ]);
+    until("its child runs", processes, |count| *count == 1);
+    agent.end("-9");
+    fs::write(folder.join("end"), "").unwrap();
+    until("its child has ended", processes, |count| *count == 0);
+    agent.restart();
+}
+
+#[test]
 fn a_task_among_anothers_processes_ends_with_its_command_though_a_hook_goes_on() {
     let _turn = turn();
     if skip() {

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, Stat};
 use shoal_files::{Folder, Memory, Walk, kind, split};
 
+use crate::init::mounts::MOUNTS;
+use crate::init::nesting::link;
 use crate::plan::Rootfs;
 
 /// Bytes of all paths together: some 300,000 changes.
@@ -30,8 +32,10 @@ pub fn diff(rootfs: &Rootfs) -> io::Result<Vec<(char, PathBuf)>> {
         _ => error,
     })?;
     changes.sort_by(|a, b| a.1.cmp(&b.1));
+    let given = mount_points(rootfs)?;
+    let is_given = |path: &Path| given.iter().any(|own| path == Path::new("/").join(own));
     let (ours, mut changes): (Vec<_>, Vec<_>) =
-        changes.into_iter().partition(|(letter, path)| *letter == 'A' && is_mount_point(path));
+        changes.into_iter().partition(|(letter, path)| *letter == 'A' && is_given(path));
     // A folder that changed only because of those.
     let Rootfs::Overlay { lower, upper, .. } = rootfs;
     let (upper, mut image) = (Folder::at(upper)?, Image::open(lower)?);
@@ -54,19 +58,22 @@ pub fn diff(rootfs: &Rootfs) -> io::Result<Vec<(char, PathBuf)>> {
 }
 
 /// What every container gets when its image lacks it, to mount on and for programs that look for it; from its root.
-pub const MOUNT_POINTS: [&str; 8] = [
-    ".dockerenv",
-    "dev",
-    "proc",
-    "sys",
-    "etc/hostname",
-    "etc/hosts",
-    "etc/mtab",
-    "etc/resolv.conf",
-];
+pub const MOUNT_POINTS: [&str; 8] =
+    [".dockerenv", "dev", "proc", "sys", "etc/hostname", "etc/hosts", MTAB, "etc/resolv.conf"];
 
-fn is_mount_point(path: &Path) -> bool {
-    path.strip_prefix("/").is_ok_and(|path| MOUNT_POINTS.iter().any(|own| path == Path::new(own)))
+/// The one of them that nothing is mounted on, so that a container may put its own there.
+const MTAB: &str = "etc/mtab";
+
+/// Those of [`MOUNT_POINTS`] that are not a container's own doing.
+///
+/// # Errors
+/// Its writable folder can't be opened.
+pub fn mount_points(rootfs: &Rootfs) -> io::Result<Vec<&'static str>> {
+    let Rootfs::Overlay { upper, .. } = rootfs;
+    let (folder, name) = split(Path::new(MTAB));
+    let target = Folder::at(upper)?.plain(folder).ok().and_then(|folder| link(folder, name));
+    let is_given = target.is_some_and(|target| target == Path::new(MOUNTS));
+    Ok(MOUNT_POINTS.into_iter().filter(|path| *path != MTAB || is_given).collect())
 }
 
 fn changes(rootfs: &Rootfs, most: usize) -> io::Result<Vec<(char, PathBuf)>> {

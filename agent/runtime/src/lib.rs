@@ -37,7 +37,7 @@ mod sys;
 pub use archive::{Archive, ArchiveError, ArchiveProcess, StoppedFiles};
 pub use cgroup::{CgroupMode, DeviceUsage, Usage};
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
-pub use diff::{MOUNT_POINTS, diff};
+pub use diff::{MOUNT_POINTS, diff, mount_points};
 pub use emulators::protect_emulators;
 pub use error::RuntimeError;
 pub use exec::ExecProcess;

@@ -315,6 +315,10 @@ impl<'a> Shim<'a> {
     /// Records the exit, tells who waits, and ends.
     fn finish(mut self, end: End) {
         drop((self.keeper.take(), self.bare_root.take()));
+        // In a pid namespace of its own the kernel has ended the others. The agent does it too, where one runs.
+        if !self.settings.pid_namespace.as_os_str().is_empty() {
+            let _ = self.settings.kill_all(self.kill.as_ref());
+        }
         let exit = exit_status(end, oom_kills(&self.settings.oom_file) > 0);
         let record = exit.encode();
         // Read by agents that come later. Without space for it the exit code is lost to them, and

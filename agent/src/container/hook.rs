@@ -42,13 +42,7 @@ pub(crate) async fn run(
         let result = blocking(move || runtime.exec(&own, &request));
         // The container can make who keeps the time there hang.
         let patience = limit.map_or(Duration::MAX, |limit| limit.saturating_add(ANSWER));
-        let result = tokio::select! {
-            result = tokio::time::timeout(patience, result) => result,
-            () = until_outlived(node, id) => {
-                return Err(format!("{kind} hook {:?}: the container has ended", hook.command.join(" ")));
-            }
-        };
-        let words = match result {
+        let words = match tokio::time::timeout(patience, result).await {
             Err(_) | Ok(Ok(ExecResult { timed_out: true, .. })) => "it took too long".to_owned(),
             Ok(Ok(result)) if result.exit_code == 0 => continue,
             Ok(Ok(result)) => failure(result.exit_code, &String::from_utf8_lossy(&result.output)),
@@ -57,13 +51,4 @@ pub(crate) async fn run(
         return Err(format!("{kind} hook {:?}: {words}", hook.command.join(" ")));
     }
     Ok(())
-}
-
-/// Among another's processes a hook does not end with its container's command.
-async fn until_outlived(node: &Node, id: &str) {
-    if node.runtime.wait(id).await.is_err() {
-        return std::future::pending().await;
-    }
-    // Elsewhere it does, and tells more.
-    tokio::time::sleep(ANSWER).await;
 }

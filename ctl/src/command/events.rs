@@ -264,7 +264,7 @@ fn print(entry: &HistoryEntry, format: &Format) -> anyhow::Result<()> {
             output::raw_line(template.render(&event).map_err(anyhow::Error::msg)?)
         }
         Format::Api => output::raw_line(output::api(entry)),
-        _ => output::raw_line(event.to_json()),
+        _ => output::raw_line(event.to_json_text()),
     }
 }
 

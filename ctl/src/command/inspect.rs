@@ -151,7 +151,7 @@ impl Look {
         match &self.format {
             Some(Form::Template(template)) => made(template, one),
             Some(Form::Api) => document(&one.api),
-            _ => output::raw_line(one.shown.to_json()),
+            _ => output::raw_line(one.shown.to_json_text()),
         }
     }
 }

@@ -147,7 +147,9 @@ impl Format {
                 let rows: Vec<Vec<String>> = rows.iter().map(cells).collect();
                 output::table(&heads, &rows)
             }
-            Self::Json => rows.iter().try_for_each(|row| output::raw_line(row.fields.to_json())),
+            Self::Json => {
+                rows.iter().try_for_each(|row| output::raw_line(row.fields.to_json_text()))
+            }
             Self::Lines(template) => {
                 let texts: Vec<String> =
                     rows.iter().map(|row| made(template, &row.fields)).collect::<Result<_, _>>()?;

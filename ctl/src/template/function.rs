@@ -54,7 +54,7 @@ pub(super) fn call(name: &str, given: &[Value]) -> Result<Value, String> {
             (words.join(" ") + "\n").into()
         }
         ("printf", [Value::Text(format), given @ ..]) => sprintf(format, given).into(),
-        ("json", [value]) => value.to_json().to_string().into(),
+        ("json", [value]) => value.to_json_text().into(),
         ("lower", [value]) => text(value)?.to_lowercase().into(),
         ("upper", [value]) => text(value)?.to_uppercase().into(),
         ("title", [value]) => title(&text(value)?).into(),

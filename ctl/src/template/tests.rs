@@ -56,7 +56,8 @@ fn nothing_is_what_go_would_have_there() {
         "Entrypoint": Value::list_or_null(Vec::<String>::new()),
         "Label": Method(std::sync::Arc::new(|name| format!("<{name}>"))),
     };
-    assert_eq!(value.to_json().to_string(), r#"{"User":"web","Entrypoint":null}"#);
+    assert_eq!(value.to_json_text(), r#"{"User":"web","Entrypoint":null}"#);
+    assert_eq!(Value::from("\u{9b}31m").to_json_text(), r#""\u009b31m""#);
     let render = |text: &str| Template::parse(text).unwrap().render(&value);
     assert_eq!(render("{{if .Health}}a{{else}}b{{end}}{{.Entrypoint}}").unwrap(), "b[]");
     assert_eq!(

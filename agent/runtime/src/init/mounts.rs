@@ -27,6 +27,8 @@ use crate::root::{NULL, Root, is_procfs};
 use crate::spec::is_shared_memory;
 use crate::sys::{attach_mount, clone_mount, clone_opened, map_owners, restrict_mount};
 
+/// Where /etc/mtab leads.
+pub(crate) const MOUNTS: &str = "/proc/mounts";
 const NONE: Option<&str> = None;
 const NO_MODE: Mode = Mode::empty();
 /// Files of /proc that others may be shown at the place of: what tells of the host's size (lxcfs).
@@ -415,7 +417,7 @@ fn make_marks(root: &Root) -> io::Result<()> {
     let mode = Mode::from_bits_truncate(0o755);
     there_or(openat(root.as_fd(), ".dockerenv", flags, mode).map(drop))?;
     let folder = root.make_folder(Path::new("/etc"))?;
-    there_or(symlinkat("/proc/mounts", &folder, "mtab"))
+    there_or(symlinkat(MOUNTS, &folder, "mtab"))
 }
 
 /// The devices and links that every container has (runtime-spec, config-linux.md, "Default

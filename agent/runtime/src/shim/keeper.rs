@@ -8,7 +8,6 @@ use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -16,7 +15,6 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
 use super::Settings;
-use crate::cgroup;
 use crate::sys::{self, Forked};
 
 /// The shim's side. Dropped, it returns when all in the container has been killed.
@@ -36,11 +34,7 @@ impl Keeper {
                 let closed = sys::close_others(&[other.as_fd(), timer.as_fd()]);
                 let kill = settings.open_kill();
                 let _ = closed.and_then(|()| wait(&other, &timer));
-                let _ = kill.map(|mut kill| kill.write_all(b"1"));
-                let v2 = Some(&*settings.cgroup).filter(|path| *path != Path::new(""));
-                let v1 = settings.tasks.iter().filter_map(|file| file.parent());
-                let killed = cgroup::kill(&v2.into_iter().chain(v1).collect::<Vec<_>>());
-                sys::exit_now(killed.is_err().into())
+                sys::exit_now(settings.kill_all(kill.as_ref()).is_err().into())
             }
         }
     }

@@ -2,9 +2,11 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::io::{self, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
+use crate::cgroup;
 use crate::plan::IdRange;
 
 /// A container's standard streams.
@@ -71,6 +73,15 @@ impl Settings {
     pub(super) fn open_kill(&self) -> Option<fs::File> {
         let group = Some(&*self.cgroup).filter(|path| *path != Path::new(""))?;
         fs::File::options().write(true).open(group.join("cgroup.kill")).ok()
+    }
+
+    /// Kills all in the container's groups; first by what [`Self::open_kill`] has given.
+    pub(super) fn kill_all(&self, kill: Option<&fs::File>) -> io::Result<()> {
+        // What that does not do, the rest does.
+        let _ = kill.map(|mut kill| kill.write_all(b"1"));
+        let v2 = Some(&*self.cgroup).filter(|path| *path != Path::new(""));
+        let v1 = self.tasks.iter().filter_map(|file| file.parent());
+        cgroup::kill(&v2.into_iter().chain(v1).collect::<Vec<_>>())
     }
 
     /// The v2 group that a container's first process is in now, open. One that has made groups of its

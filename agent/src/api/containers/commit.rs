@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use shoal_image::{CommitOptions, ImageError, Reference};
 use shoal_proto::v1::CommitContainerRequest;
-use shoal_runtime::{MOUNT_POINTS, Runtime};
+use shoal_runtime::{Runtime, mount_points};
 use tonic::Status;
 
 use super::{Target, runtime_error};
@@ -46,6 +46,8 @@ pub(super) async fn commit(
     let config = container::committed(&image, &spec, &ports).map_err(|error| {
         Status::unknown(format!("the container's image configuration: {error}"))
     })?;
+    let (rootfs, _) = super::files::snapshot(node, target.id()).await?;
+    let given = mount_points(&rootfs).map_err(|error| Status::unknown(error.to_string()))?;
     let options = CommitOptions {
         config,
         reference,
@@ -53,7 +55,7 @@ pub(super) async fn commit(
         author: request.author,
         comment: request.comment,
         created_by: spec.args.join(" "),
-        left_out: MOUNT_POINTS.map(str::to_owned).into(),
+        left_out: given.into_iter().map(str::to_owned).collect(),
     };
     let id = target.id();
     let is_up = container::may_run(node, id).await;

@@ -26,7 +26,7 @@ const BLOCK: usize = 512;
 /// Bytes before the first entry at the most: its attributes have 1 MiB.
 const MOST_HEADERS: usize = 2 << 20;
 
-async fn snapshot(node: &Node, id: &str) -> Result<(Rootfs, Option<Image>), Status> {
+pub(super) async fn snapshot(node: &Node, id: &str) -> Result<(Rootfs, Option<Image>), Status> {
     let snapshot = node.images.snapshot(id).await;
     let snapshot = snapshot.map_err(|error| Status::unknown(error.to_string()))?;
     let (snapshot, image) =
