@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use oci_spec::runtime::LinuxResources;
+use shoal_files::{MountEntry, MountTable};
 
 pub(crate) use tree::kill;
 
@@ -74,14 +75,14 @@ impl Cgroups {
     /// Finds what is mounted. `parent` is the group, from each hierarchy's root, that all
     /// containers' groups are made in.
     pub(crate) fn detect(parent: &str) -> Result<Self, RuntimeError> {
-        let path = Path::new("/proc/self/mountinfo");
-        // Paths of mounts may be any bytes.
-        let text = fs::read(path).map_err(RuntimeError::io("read", path))?;
-        Self::among(&String::from_utf8_lossy(&text), parent)
+        let mounts =
+            MountTable::read().map_err(RuntimeError::io("read", Path::new(MountTable::FILE)))?;
+        Self::among(&mounts, parent)
     }
 
-    fn among(mounts: &str, parent: &str) -> Result<Self, RuntimeError> {
-        let mut hierarchies: Vec<Hierarchy> = mounts.lines().filter_map(hierarchy).collect();
+    fn among(mounts: &MountTable, parent: &str) -> Result<Self, RuntimeError> {
+        let mut hierarchies: Vec<Hierarchy> =
+            mounts.entries().iter().filter_map(hierarchy).collect();
         if hierarchies.is_empty() {
             return Err(RuntimeError::Invalid(
                 "no cgroup hierarchy is mounted; mount cgroup2 on /sys/fs/cgroup".to_owned(),
@@ -182,18 +183,13 @@ impl Cgroups {
     }
 }
 
-fn hierarchy(line: &str) -> Option<Hierarchy> {
-    let (before, after) = line.split_once(" - ")?;
-    let mut fields = before.split(' ');
-    let (root, mount) = (fields.nth(3)?, fields.next()?);
-    let mut after = after.split(' ');
-    let (kind, options) = (after.next()?, after.nth(1)?);
+fn hierarchy(MountEntry { root, place, kind, options, .. }: &MountEntry) -> Option<Hierarchy> {
     // Bind mounts of single groups, as inside containers, are not hierarchies to work in.
-    if root != "/" || !mount.starts_with("/sys/fs/cgroup") {
+    if root != Path::new("/") || !place.starts_with("/sys/fs/cgroup") {
         return None;
     }
-    let mount = PathBuf::from(mount);
-    match kind {
+    let mount = place.clone();
+    match kind.as_str() {
         "cgroup2" => Some(Hierarchy {
             mount,
             controllers: Vec::new(),
@@ -430,7 +426,8 @@ mod tests {
                 let kind = if *name == "second" { "cgroup2" } else { "cgroup" };
                 format!("1 0 0:1 / /sys/fs/cgroup/{name} rw - {kind} cgroup rw,{name}\n")
             };
-            let found = Cgroups::among(&names.iter().map(line).collect::<String>(), "").ok()?;
+            let mounts = MountTable::parse(names.iter().map(line).collect::<String>().as_bytes());
+            let found = Cgroups::among(&mounts, "").ok()?;
             Some(found.hierarchies.iter().map(|one| one.rules_devices).collect::<Vec<_>>())
         };
         assert_eq!(ruling(&["memory", "devices", "second"]), Some(vec![false, true, false]));

@@ -118,7 +118,7 @@ pub(crate) async fn provide_volumes(
             Ok((mount, files.map_err(|error| error.to_string())?, name))
         });
         let volumes = volumes.collect::<Result<Vec<_>, String>>()?;
-        let sources = Sources::of(&node, &id, &all, &spec);
+        let sources = Sources::of(&node, &id, &all, &spec)?;
         sources.list(&node, &id)?;
         let mut held = Vec::new();
         let provided = volumes.into_iter().map(|(mount, mut files, name)| {
@@ -216,7 +216,7 @@ pub(crate) fn stopped_files(
     let covered =
         others.map(|one| PathBuf::from(&one.target)).chain(payloads::targets(spec)).collect();
     let users = super::users::ids(node, id, spec, &Namespaces::default())?;
-    let sources = Sources::of(node, id, &all, spec);
+    let sources = Sources::of(node, id, &all, spec)?;
     let mounts = build(node, id, &mounts, &sources)?;
     Ok(StoppedFiles { rootfs, mounts, covered, read_only: spec.read_only, users })
 }

@@ -97,7 +97,7 @@ pub(crate) fn check(
     check_resolving(spec)?;
     let edits = cdi::edits(&spec.cdi_devices)?;
     let asked = mounts::wanted(spec, image)?;
-    let sources = Sources::of(node, "check", &asked, spec);
+    let sources = Sources::of(node, "check", &asked, spec)?;
     let options = options(spec, image, "check", &edits, &sources)?;
     let namespaces = namespaces(spec, |name| Ok::<_, UnknownMode>(name.to_owned()));
     let namespaces = namespaces.map_err(|error| error.to_string())?;
@@ -167,7 +167,7 @@ pub(crate) fn build(
     };
     let hostname = shared.as_ref().unwrap_or(&place.hostname);
     let asked = mounts::wanted(spec, image)?;
-    let sources = Sources::of(node, id, &asked, spec);
+    let sources = Sources::of(node, id, &asked, spec)?;
     let mut options = options(spec, image, hostname, &edits, &sources)?;
     options.console_size = console_size;
     check_sysctls(options.sysctls.keys(), &place.namespaces)?;

@@ -45,7 +45,15 @@ pub(super) enum Source {
 
 impl<'a> Sources<'a> {
     /// `all` are the container's mounts, whose volumes are there.
-    pub(super) fn of(node: &Node, container: &str, all: &'a [Mount], spec: &ContainerSpec) -> Self {
+    ///
+    /// # Errors
+    /// The host's mounts can't be read.
+    pub(super) fn of(
+        node: &Node,
+        container: &str,
+        all: &'a [Mount],
+        spec: &ContainerSpec,
+    ) -> Result<Self, String> {
         let path = |mount: &Mount| match mount.r#type() {
             MountType::Bind => Some(PathBuf::from(&mount.source)),
             _ => node.volumes.bound(&volume(&node.volumes, container, mount)?),
@@ -58,14 +66,15 @@ impl<'a> Sources<'a> {
             takes_links(one) && !is_hosts_own(path)
         };
         let written: Vec<usize> = (0..paths.len()).filter(is_written).collect();
-        let host = if written.is_empty() { MountTable::default() } else { MountTable::read() };
+        let host = if written.is_empty() { Ok(MountTable::default()) } else { MountTable::read() };
+        let host = host.map_err(|error| format!("read {}: {error}", MountTable::FILE))?;
         let folders = written.iter().map(|one| &paths[*one].1);
         let real = folders.clone().filter_map(|folder| folder.canonicalize().ok());
         let elsewhere: Vec<PathBuf> =
             real.flat_map(|folder| other_places(&host, &folder)).collect();
         let writable = Shared::of(&folders.chain(&elsewhere).collect::<Vec<_>>());
         let files = payloads::targets(spec).chain(OWN_FILES.map(PathBuf::from)).collect();
-        Self {
+        Ok(Self {
             all,
             paths,
             writable,
@@ -74,7 +83,7 @@ impl<'a> Sources<'a> {
             host,
             files,
             has_own_users: has_own_users(node, spec),
-        }
+        })
     }
 
     /// That of a mount; none where it is nothing of the host's.

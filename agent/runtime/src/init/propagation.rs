@@ -1,13 +1,15 @@
 //! How mounts made later, on the host or in the container, reach the other side of a bind mount
 //! (mount_namespaces(7), "Shared subtrees").
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use nix::mount::MsFlags;
+use rustix::fs::{AtFlags, StatxFlags, statx};
+use shoal_files::{MountEntry, MountTable};
 
 /// `rslave` and its like; none for another mount option.
 pub(super) fn parse(option: &str) -> Option<MsFlags> {
@@ -36,11 +38,12 @@ pub(super) fn check(source: &Path, wanted: MsFlags) -> io::Result<()> {
         return Ok(());
     };
     let opened = File::options().read(true).custom_flags(libc::O_PATH).open(source)?;
-    let own = mount_of(opened.as_fd())?;
-    if has_field(&own, fields) {
+    let mounts = MountTable::read()?;
+    let own = mount_of(&mounts, opened.as_fd())?;
+    if own.is_some_and(|own| has_field(own, fields)) {
         return Ok(());
     }
-    let point = own.split(' ').nth(4).unwrap_or("/");
+    let point = own.map_or(Path::new("/"), |own| &own.place).display();
     Err(io::Error::other(format!(
         "it is on {point}, which is not {lack}; try `mount --make-rshared {point}` on the host"
     )))
@@ -48,7 +51,7 @@ pub(super) fn check(source: &Path, wanted: MsFlags) -> io::Result<()> {
 
 /// Refuses a place on a shared mount: what is mounted there would be on the host too, and stay there.
 pub(super) fn check_place(place: BorrowedFd<'_>) -> io::Result<()> {
-    match has_field(&mount_of(place)?, &["shared:"]) {
+    match mount_of(&MountTable::read()?, place)?.is_some_and(|own| has_field(own, &["shared:"])) {
         true => Err(io::Error::other(
             "that is within a shared mount, and would be mounted on the host too; mount that one with rslave",
         )),
@@ -56,18 +59,14 @@ pub(super) fn check_place(place: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
-/// The line of proc_pid_mountinfo(5) about the mount that something is on.
-fn mount_of(opened: BorrowedFd<'_>) -> io::Result<String> {
-    let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd()))?;
-    let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:")).unwrap_or_default().trim();
-    let mounts = fs::read("/proc/self/mountinfo")?;
-    let mounts = String::from_utf8_lossy(&mounts);
-    let own = mounts.lines().find(|line| line.split(' ').next() == Some(id));
-    Ok(own.unwrap_or_default().to_owned())
+fn mount_of<'a>(
+    mounts: &'a MountTable,
+    opened: BorrowedFd<'_>,
+) -> io::Result<Option<&'a MountEntry>> {
+    let id = statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id;
+    Ok(mounts.entries().iter().find(|mount| mount.id == id))
 }
 
-/// Among its optional ones, from the seventh to a lone hyphen.
-fn has_field(mount: &str, beginnings: &[&str]) -> bool {
-    let mut optional = mount.split(' ').skip(6).take_while(|field| *field != "-");
-    optional.any(|field| beginnings.iter().any(|kind| field.starts_with(kind)))
+fn has_field(mount: &MountEntry, beginnings: &[&str]) -> bool {
+    mount.propagation.iter().any(|field| beginnings.iter().any(|kind| field.starts_with(kind)))
 }

@@ -1,41 +1,81 @@
-//! A host can show the same folder at several places: by a bind mount, or a disk that is mounted twice. Who can write to
-//! one of them writes to all.
+//! What is mounted where (proc_pid_mountinfo(5)).
 
 use std::ffi::OsString;
 use std::fs;
+use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// A line of proc_pid_mountinfo(5).
+/// One mount.
 #[derive(Debug)]
-struct Mount {
+pub struct MountEntry {
+    /// As statx(2) tells it.
+    pub id: u64,
     device: Vec<u8>,
     /// Of its file system, the folder that it shows.
-    root: PathBuf,
-    place: PathBuf,
+    pub root: PathBuf,
+    /// Where it is mounted.
+    pub place: PathBuf,
+    /// Such as `shared:1` and `master:2`.
+    pub propagation: Vec<String>,
+    /// Of its file system, such as `ext4`.
+    pub kind: String,
+    /// Of its file system, with commas between.
+    pub options: String,
+}
+
+impl MountEntry {
+    fn parse(line: &[u8]) -> Option<Self> {
+        let text = |field: &[u8]| String::from_utf8_lossy(field).into_owned();
+        let mut fields = line.split(|byte| *byte == b' ');
+        Some(Self {
+            id: text(fields.next()?).parse().ok()?,
+            device: fields.nth(1)?.to_vec(),
+            root: path(fields.next()?),
+            place: path(fields.next()?),
+            propagation: fields
+                .by_ref()
+                .skip(1)
+                .take_while(|field| field != b"-")
+                .map(text)
+                .collect(),
+            kind: text(fields.next()?),
+            options: text(fields.nth(1)?),
+        })
+    }
 }
 
 /// The mounts of this process's namespace, as they were when they were read.
 #[derive(Debug, Default)]
-pub struct MountTable(Vec<Mount>);
+pub struct MountTable(Vec<MountEntry>);
 
 impl MountTable {
-    /// Empty where there is no /proc.
-    #[must_use]
-    pub fn read() -> Self {
-        Self::parse(&fs::read("/proc/thread-self/mountinfo").unwrap_or_default())
+    /// Where the kernel tells them.
+    pub const FILE: &str = "/proc/thread-self/mountinfo";
+
+    /// Those of now.
+    ///
+    /// # Errors
+    /// There is no /proc.
+    pub fn read() -> io::Result<Self> {
+        Ok(Self::parse(&fs::read(Self::FILE)?))
     }
 
-    fn parse(text: &[u8]) -> Self {
-        let mount = |line: &[u8]| {
-            let mut fields = line.split(|byte| *byte == b' ').skip(2);
-            let device = fields.next()?.to_vec();
-            Some(Mount { device, root: path(fields.next()?), place: path(fields.next()?) })
-        };
-        Self(text.split(|byte| *byte == b'\n').filter_map(mount).collect())
+    /// Those of that file's text.
+    #[must_use]
+    pub fn parse(text: &[u8]) -> Self {
+        Self(text.split(|byte| *byte == b'\n').filter_map(MountEntry::parse).collect())
+    }
+
+    /// In the kernel's order.
+    #[must_use]
+    pub fn entries(&self) -> &[MountEntry] {
+        &self.0
     }
 
     /// Where else a folder is seen, or a part of it, or of what is mounted in it. Its path is without links.
+    /// A host can show it at several places, by a bind mount or a disk that is mounted twice: who can write to one of
+    /// them writes to all.
     #[must_use]
     pub fn other_places(&self, folder: &Path) -> Vec<PathBuf> {
         let mut places = Vec::new();
@@ -60,7 +100,7 @@ impl MountTable {
     }
 
     /// The mount that a path is on.
-    fn of(&self, path: &Path) -> Option<&Mount> {
+    fn of(&self, path: &Path) -> Option<&MountEntry> {
         let around = self.0.iter().filter(|mount| path.starts_with(&mount.place));
         around.max_by_key(|mount| mount.place.as_os_str().len())
     }
@@ -96,6 +136,14 @@ fn path(mut field: &[u8]) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_has_any_number_of_optional_fields_and_may_lack_a_source() {
+        let table = MountTable::parse(b"7 1 0:5 / /a rw shared:1 master:2 - cgroup  rw,cpu\n");
+        let mount = &table.entries()[0];
+        assert_eq!((mount.id, &*mount.kind, &*mount.options), (7, "cgroup", "rw,cpu"));
+        assert_eq!(mount.propagation, ["shared:1", "master:2"]);
+    }
 
     #[test]
     fn a_folder_is_found_wherever_it_or_a_part_of_it_is_seen() {
