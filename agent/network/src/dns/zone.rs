@@ -187,11 +187,14 @@ impl Zones {
         let own = own.and_then(|names| self.lookup_in(names, &client.networks, name));
         own.or_else(|| {
             let found = self.lookup_in(&self.by_network, &client.networks, name)?;
-            if !client.former.contains(name) {
+            let is_lost = client.former.contains(name);
+            if client.stack.is_none() && !is_lost {
                 return Some(found);
             }
+            // A host name or a single container where no other stack is goes first too.
             let own = client.networks.iter().filter(|network| !self.is_shared(network, client));
-            Some(self.lookup_in(&self.by_network, own, name).unwrap_or_default())
+            let others = if is_lost { Found::default() } else { found };
+            Some(self.lookup_in(&self.by_network, own, name).unwrap_or(others))
         })
     }
 

@@ -620,6 +620,18 @@ fn a_name_that_a_stack_has_lost_is_free_where_no_other_stack_is() {
 }
 
 #[test]
+fn a_host_name_on_a_stacks_own_network_goes_before_another_stacks_service() {
+    let mut desired = two_stacks(Vec::new());
+    desired.services.retain(|service| service.name != "a_db");
+    desired.networks.push(network("own", 8));
+    let both = container("a", &[], &[("shared", [10, 9, 0, 1]), ("own", [10, 8, 0, 1])]);
+    desired.containers[0].attachments = both.attachments;
+    desired.containers.push(container("postgres", &["db"], &[("own", [10, 8, 0, 2])]));
+    let found = Zones::of(&desired).lookup([10, 9, 0, 1].into(), "db").unwrap();
+    assert_eq!(found.four, [Ipv4Addr::new(10, 8, 0, 2)].into());
+}
+
+#[test]
 fn a_stack_finds_its_own_services_first_on_a_network_that_others_share() {
     let ask = |zones: &Zones, client: u8, name: &str| {
         let client = Ipv4Addr::new(10, 9, 0, client).into();
