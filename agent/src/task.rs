@@ -119,6 +119,7 @@ impl Tasks {
     /// Brings the node to what a manager has assigned: the network first, so that no task starts
     /// without its rules and no endpoint stops before others have been told.
     pub(crate) async fn apply(&mut self, assignments: Vec<Assignments>) {
+        let epoch = self.assigned.epoch();
         assignments.into_iter().for_each(|one| self.assigned.take(one));
         self.assigned.note_ends(|task| self.node.statuses.status(task));
         self.keep_payloads();
@@ -151,7 +152,9 @@ impl Tasks {
         });
         let gone = self.workers.iter().filter(|(id, _)| !self.assigned.tasks().contains_key(*id));
         let gone: Vec<Task> = gone.map(|(_, worker)| worker.as_last_wanted()).collect();
-        disowned::keep_volumes(&self.node, &gone, self.assigned.tasks()).await;
+        if self.assigned.epoch() != epoch {
+            disowned::keep_volumes(&self.node, &gone, self.assigned.tasks()).await;
+        }
         for task in gone {
             self.forget(&task.id);
         }

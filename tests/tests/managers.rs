@@ -361,6 +361,8 @@ fn volumes_without_a_name_outlast_a_backup_that_knows_none_of_their_tasks() {
     let newest = worker.must(&["ps", "-q"]);
     cluster.managers[0].end("-9");
     drop(cluster.managers.remove(0));
+    // Nobody starts it again now.
+    cluster.workers[0].must(&["kill", "later"]);
     let host = cluster.switch.host(1);
     host.announce();
     let mut restored = Agent::on(host, &["--name", "m2", "--restore", &file]);

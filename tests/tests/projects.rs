@@ -418,12 +418,27 @@ services:
     pid: service:main
     restart: 'no'
     post_start: [{command: sh -c 'touch /hooked; exec sleep 1001'}]
+  orphan:
+    image: busybox
+    command: sleep 1000
+    pid: service:main
+    restart: 'no'
+    post_start: [{command: sleep 1002}]
 ";
     let file = project(&agent, "app", text).join("compose.yml");
     agent.must(&["stack", "deploy", "-d", "-f", file.to_str().unwrap(), "app"]);
     let tasks = || agent.must(&["service", "ps", "app_side"]);
     until("it has failed", tasks, |tasks| tasks.contains("Failed"));
     until("its hook is gone", || agent.must(&["exec", "main", "ps"]), |all| !all.contains("1001"));
+
+    let processes = || agent.must(&["exec", "main", "ps"]);
+    until("the other's hook runs", processes, |all| all.contains("1002"));
+    let pid = agent.must(&["container", "inspect", "-f", "{{.State.Pid}}", "app_orphan.1"]);
+    let status = fs::read_to_string(format!("/proc/{}/status", pid.trim())).unwrap();
+    let shim = status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap().trim();
+    assert_eq!(fs::read_to_string(format!("/proc/{shim}/comm")).unwrap(), "shoal-shim\n");
+    std::process::Command::new("kill").args(["-9", shim]).status().unwrap();
+    until("that is gone with its shim", processes, |all| !all.contains("1002"));
 }
 
 #[test]

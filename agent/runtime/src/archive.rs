@@ -39,6 +39,7 @@ use crate::init::mounts::{bind, hide, mount_overlay, mount_root};
 use crate::init::nesting::Nesting;
 use crate::layer::{self, Mounted};
 use crate::plan::{IdRange, Rootfs};
+use crate::root::NotMade;
 use crate::shim::user_namespace;
 use crate::{shim, sys};
 
@@ -297,7 +298,7 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<f
     for mount in &files.mounts {
         match bind(&root, &mut nesting, mount, handle) {
             // Its place is missing in a folder that can only be read, where none is made.
-            Err(error) if error.raw_os_error() == Some(libc::EROFS) => {}
+            Err(error) if error.raw_os_error() == Some(libc::EROFS) || NotMade::is(&error) => {}
             bound => bound
                 .map_err(|error| format!("mount {}: {error}", mount.destination().display()))?,
         }

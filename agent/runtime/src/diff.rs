@@ -67,12 +67,13 @@ const MTAB: &str = "etc/mtab";
 /// Those of [`MOUNT_POINTS`] that are not a container's own doing.
 ///
 /// # Errors
-/// Its writable folder can't be opened.
+/// Its layers can't be opened.
 pub fn mount_points(rootfs: &Rootfs) -> io::Result<Vec<&'static str>> {
-    let Rootfs::Overlay { upper, .. } = rootfs;
+    let Rootfs::Overlay { lower, upper, .. } = rootfs;
     let (folder, name) = split(Path::new(MTAB));
     let target = Folder::at(upper)?.plain(folder).ok().and_then(|folder| link(folder, name));
-    let is_given = target.is_some_and(|target| target == Path::new(MOUNTS));
+    let is_given = target.is_some_and(|target| target == Path::new(MOUNTS))
+        && Image::open(lower)?.look(Path::new(MTAB)).is_none();
     Ok(MOUNT_POINTS.into_iter().filter(|path| *path != MTAB || is_given).collect())
 }
 

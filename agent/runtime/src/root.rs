@@ -29,6 +29,19 @@ pub(crate) struct Root {
     users: Option<IdRange>,
 }
 
+/// What a container's root, who is this user of the host's, may not make.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it is missing in a folder of the host's, where the container's root is user {0} and may not make it; make it there first"
+)]
+pub(crate) struct NotMade(u32);
+
+impl NotMade {
+    pub(crate) fn is(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<Self>)
+    }
+}
+
 impl Root {
     /// That of this process.
     pub(crate) fn own() -> io::Result<Self> {
@@ -91,14 +104,9 @@ impl Root {
     /// Why that could not be made.
     pub(crate) fn refusal(&self, error: Errno) -> io::Error {
         match (error, self.users) {
-            (Errno::EACCES, Some(users)) => io::Error::new(
-                io::ErrorKind::PermissionDenied,
-                format!(
-                    "it is missing in a folder of the host's, where the container's root is user {} and may not make \
-                     it; make it there first",
-                    users.uid
-                ),
-            ),
+            (Errno::EACCES, Some(users)) => {
+                io::Error::new(io::ErrorKind::PermissionDenied, NotMade(users.uid))
+            }
             _ => error.into(),
         }
     }

@@ -42,7 +42,14 @@ pub(crate) async fn run(
         let result = blocking(move || runtime.exec(&own, &request));
         // The container can make who keeps the time there hang.
         let patience = limit.map_or(Duration::MAX, |limit| limit.saturating_add(ANSWER));
-        let words = match tokio::time::timeout(patience, result).await {
+        let result = tokio::select! {
+            result = tokio::time::timeout(patience, result) => result,
+            // Among another's processes only its shim ends a hook with the command.
+            Ok(None) = node.runtime.wait(id) => {
+                return Err(format!("{kind} hook {:?}: the container has ended", hook.command.join(" ")));
+            }
+        };
+        let words = match result {
             Err(_) | Ok(Ok(ExecResult { timed_out: true, .. })) => "it took too long".to_owned(),
             Ok(Ok(result)) if result.exit_code == 0 => continue,
             Ok(Ok(result)) => failure(result.exit_code, &String::from_utf8_lossy(&result.output)),

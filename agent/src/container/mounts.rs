@@ -13,7 +13,7 @@ use shoal_image::{Snapshot, remove_tree};
 use shoal_proto::host_path::names_file;
 use shoal_proto::tmpfs;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
-use shoal_runtime::{Filling, Namespaces, Rootfs, StoppedFiles, VolumeFiles, spec};
+use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
 
 use super::images;
 use super::sources::{Source, Sources};
@@ -215,7 +215,7 @@ pub(crate) fn stopped_files(
     let others = all.iter().filter(|one| mounts.iter().all(|kept| kept.target != one.target));
     let covered =
         others.map(|one| PathBuf::from(&one.target)).chain(payloads::targets(spec)).collect();
-    let users = super::users::ids(node, id, spec, &Namespaces::default())?;
+    let users = super::users::ids_while_stopped(node, id, spec)?;
     let sources = Sources::of(node, id, &all, spec)?;
     let mounts = build(node, id, &mounts, &sources)?;
     Ok(StoppedFiles { rootfs, mounts, covered, read_only: spec.read_only, users })

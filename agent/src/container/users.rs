@@ -132,6 +132,22 @@ pub(crate) fn ids(
     Ok(shared.or_else(|| Some(part(range, container, has_binds))))
 }
 
+/// Those that the files of a container are reached with while it does not run. Whose users it had with another's processes or
+/// memory is not known then: it gets some to whom no folder of the host's is given.
+///
+/// # Errors
+/// As [`ids`].
+pub(super) fn ids_while_stopped(
+    node: &Node,
+    container: &str,
+    spec: &ContainerSpec,
+) -> Result<Option<IdRange>, String> {
+    match [&spec.pid_mode, &spec.ipc_mode].iter().any(|mode| mode.contains(':')) {
+        true => Ok(node.users.range(spec)?.map(|range| part(range, container, false))),
+        false => ids(node, container, spec, &Namespaces::default()),
+    }
+}
+
 /// The first part for all that need a certain one, and for each other any.
 fn part(range: IdRange, container: &str, is_first: bool) -> IdRange {
     let others = (range.count / PART).saturating_sub(1);

@@ -28,6 +28,8 @@ pub(crate) struct ClusterView {
 /// Everything that the managers have told this node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Assigned {
+    /// The cluster's; none where no manager has told this.
+    epoch: Option<u64>,
     tasks: BTreeMap<String, Task>,
     networks: BTreeMap<String, Network>,
     frontends: BTreeMap<String, ServiceFrontend>,
@@ -42,6 +44,10 @@ pub(crate) struct Assigned {
 }
 
 impl Assigned {
+    pub(crate) fn epoch(&self) -> Option<u64> {
+        self.epoch
+    }
+
     pub(crate) fn tasks(&self) -> &BTreeMap<String, Task> {
         &self.tasks
     }
@@ -57,7 +63,7 @@ impl Assigned {
 
     pub(crate) fn take(&mut self, assignments: Assignments) {
         if assignments.full {
-            *self = Self::default();
+            *self = Self { epoch: assignments.epoch, ..Self::default() };
         }
         for change in assignments.changes.into_iter().filter_map(|change| change.change) {
             match change {
@@ -148,7 +154,7 @@ impl Assigned {
         let changes = peers.chain(networks).chain(frontends).chain(endpoints).chain(containers);
         let changes = changes.chain(payloads).chain(tasks);
         let changes = changes.map(|change| AssignmentChange { change: Some(change) }).collect();
-        Assignments { full: true, changes, ..Assignments::default() }
+        Assignments { full: true, changes, epoch: self.epoch, ..Assignments::default() }
     }
 }
 

@@ -94,7 +94,13 @@ impl Assignments {
         }
         let shared = self.elsewhere_since(old, &mut changes);
         let changes = changes.into_iter().map(|change| AssignmentChange { change: Some(change) });
-        v1::Assignments { full: false, sequence: 0, changes: changes.collect(), shared }
+        v1::Assignments {
+            full: false,
+            sequence: 0,
+            changes: changes.collect(),
+            shared,
+            epoch: None,
+        }
     }
 
     /// Entries that the node does not have, or not so; `changes` is told of those that it is to forget.

@@ -45,7 +45,8 @@ impl Session {
     #[must_use]
     pub fn begin(store: &Store, catalog: &Catalog, node: NodeId) -> (Self, v1::Assignments) {
         let known = Assignments::of(store, catalog, node);
-        let first = v1::Assignments { sequence: 1, ..known.all() };
+        let epoch = Some(store.cluster().map_or(0, |cluster| cluster.state.epoch));
+        let first = v1::Assignments { sequence: 1, epoch, ..known.all() };
         let own_part = catalog.own_part_of(node);
         (Self { node, known, own_part, sequence: 1, held: BTreeMap::new() }, first)
     }

@@ -9311,6 +9311,10 @@ pub struct Assignments {
     /// What many nodes are told alike: each an AssignmentChange, written once for all of them.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub shared: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// In full ones that managers have sent: the cluster's. Those of another epoch may never have known
+    /// the tasks that they do not list.
+    #[prost(uint64, optional, tag = "5")]
+    pub epoch: ::core::option::Option<u64>,
 }
 impl ::prost::Name for Assignments {
     const NAME: &'static str = "Assignments";

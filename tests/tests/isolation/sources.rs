@@ -197,6 +197,15 @@ fn a_copy_has_the_rights_of_the_containers_root_also_when_that_has_ended() {
         lab.agent.must(&["cp", "-a", path, &copy]);
         assert_eq!(fs::metadata(copy).unwrap().uid(), owner, "{path}");
     }
+
+    lab.start("main", &["--userns", "remapped"], &["sleep", "1000"]);
+    fs::create_dir(share.join("place")).unwrap();
+    let joins = ["run", "--name", "joiner", "--userns", "remapped", "--pid", "container:main"];
+    let mounts = ["-v", &format!("{text}:/h"), "-v", "/h/place", &lab.plain(), "true"];
+    lab.agent.must(&[&joins[..], &mounts].concat());
+    fs::remove_dir(share.join("place")).unwrap();
+    lab.agent.must(&["cp", &file, "joiner:/given"]);
+    assert_ne!(lab.ctl(&["cp", &file, "joiner:/h/own/joined"]).code, 0, "it had main's users");
 }
 
 #[test]
@@ -216,6 +225,13 @@ fn a_file_is_mounted_over_a_link_to_nothing() {
     }
     let refused = lab.ctl(&["run", "--rm", "-v", "/data", &image, "true"]);
     assert!(refused.stderr.contains("the link /data leads to nothing"), "{refused:?}");
+
+    let (share, text) = share(&lab, &["conf"]);
+    fs::copy(lab.flag(), share.join("conf/env")).unwrap();
+    symlink(share.join("conf/env"), share.join(".env")).unwrap();
+    let cover = ["-v", &format!("{text}:/app:ro"), "-v", "/dev/null:/app/.env"];
+    let refused = lab.run(&cover, &["cat", "/app/conf/env"]);
+    assert!(refused.stderr.contains("leads to nothing"), "{refused:?}");
 }
 
 #[test]

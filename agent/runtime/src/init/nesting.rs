@@ -44,6 +44,12 @@ struct Outer {
     source: Option<PathBuf>,
 }
 
+impl Outer {
+    fn is_hosts_own(&self) -> bool {
+        self.source.as_deref().is_some_and(is_hosts_own)
+    }
+}
+
 /// Where a mount goes.
 pub(super) struct Place {
     pub(super) path: PathBuf,
@@ -53,7 +59,7 @@ pub(super) struct Place {
 
 impl Nesting {
     /// Where a mount goes. One at the same place is hidden from now on, as when both /run and /var/run are asked for.
-    /// A file goes over a link that leads to nothing, as /etc/resolv.conf and /etc/localtime do in many images.
+    /// A file goes over a link of the image's that leads to nothing, as /etc/resolv.conf and /etc/localtime do in many images.
     ///
     /// # Errors
     /// Those of [`Self::find_place`]. The place is the root itself, where the command would not see what is mounted, and an
@@ -67,7 +73,12 @@ impl Nesting {
         let (place, is_link) = match self.find_place(root, path) {
             Err(error) if is_file && error.kind() == io::ErrorKind::NotFound => {
                 let (folder, name) = shoal_files::split(path);
-                (self.find_place(root, folder)?.join(name), true)
+                let folder = self.find_place(root, folder)?;
+                // In a mount it may be meant to hide what the link leads to on the host, or did before a rename.
+                if self.around(&folder).is_some_and(|(outer, _)| !outer.is_hosts_own()) {
+                    return Err(error);
+                }
+                (folder.join(name), true)
             }
             found => (found?, false),
         };
@@ -176,7 +187,7 @@ impl Walk<'_> {
             return Err(Errno::LOOP.into());
         }
         let outer = self.nesting.around(&self.here).map(|(outer, _)| outer);
-        match outer.filter(|outer| !outer.source.as_deref().is_some_and(is_hosts_own)) {
+        match outer.filter(|outer| !outer.is_hosts_own()) {
             Some(_) if self.image_has(name, target)? => {}
             Some(outer) => self.bounds.push(outer),
             None if is_kernels(self.asked) => return Err(linked_by_the_image()),

@@ -117,11 +117,16 @@ impl Volumes {
         aside.try_for_each(|name| self.write_user(&name, container, ASIDE))
     }
 
-    /// Has a container's own volumes stay when it has gone, until somebody removes them.
-    pub(crate) fn keep(&self, container: &str) -> io::Result<()> {
+    /// Hands a container's own volumes over. Those that no heir has then stay when it has gone, until somebody removes them.
+    pub(crate) fn spare(&self, container: &str, heirs: &[String]) -> io::Result<()> {
+        heirs.iter().try_for_each(|heir| self.hand_over(container, heir))?;
         let _changing = self.changing();
-        let own = self.owned_by(container)?;
-        own.iter().try_for_each(|name| fs::write(self.folder(name).join(KEPT), ""))
+        let mut left = self.owned_by(container)?;
+        for heir in heirs {
+            let inherited = self.owned_by(heir)?;
+            left.retain(|name| !inherited.contains(name));
+        }
+        left.iter().try_for_each(|name| fs::write(self.folder(name).join(KEPT), ""))
     }
 
     /// Notes that a container has the volume, which may have been made for another. One with a name stays in any case.
@@ -230,6 +235,20 @@ mod tests {
         assert_eq!(volumes.own_at(third, "/data"), all[0]);
         volumes.leave(third, true).unwrap();
         assert_eq!(fs::read_dir(dir.path().join("volumes")).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn one_that_is_spared_goes_with_its_heir_and_stays_where_that_has_another() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
+        let [newer, heir] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
+        for (maker, target) in [(&newer, "/data"), (&newer, "/log"), (&heir, "/data")] {
+            volumes.provide(&volumes.own_at(maker, target), &Mount::default(), maker).unwrap();
+        }
+        volumes.spare(&newer, std::slice::from_ref(&heir)).unwrap();
+        [&newer, &heir].iter().for_each(|gone| volumes.leave(gone, true).unwrap());
+        let all: Vec<String> = volumes.all().unwrap().into_iter().map(|one| one.name).collect();
+        assert_eq!(all, [Volumes::anonymous(&newer, "/data")]);
     }
 
     #[test]
