@@ -9,6 +9,31 @@ use serde_json::Value;
 use shoal_tests::{Agent, skip, turn, until};
 
 #[test]
+fn a_task_stands_still_for_each_of_two_commits_at_once() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    // Its first and its last file are never further apart than 1.
+    let script = "head -c 20000000 /dev/urandom >/big; mkdir /m; cd /m; touch $(seq 300); i=0; \
+        while :; do i=$((i+1)); for f in /a /z; do echo $i >$f.new; mv $f.new $f; done; done";
+    let create = ["service", "create", "-q", "--name", "count", "--stop-grace-period", "0s"];
+    agent.must(&[&create[..], &["busybox", "sh", "-c", script]].concat());
+    until("it counts", || agent.ctl(&["exec", "count", "cat", "/z"]).code, |code| *code == 0);
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| agent.must(&["commit", "count", "first"]));
+        let is_paused = || agent.must(&["ps"]).contains("Paused") || first.is_finished();
+        until("the first has begun", is_paused, |has_begun| *has_begun);
+        agent.must(&["commit", "count", "second"]);
+    });
+    let counts = agent.must(&["run", "--rm", "second", "cat", "/a", "/z"]);
+    let counts: Vec<u64> = counts.lines().map(|line| line.parse().unwrap()).collect();
+    assert!(counts[0].abs_diff(counts[1]) <= 1, "{counts:?}");
+}
+
+#[test]
 fn what_was_written_in_a_container_runs_on_another_host() {
     let _turn = turn();
     if skip() {

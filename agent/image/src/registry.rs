@@ -17,6 +17,7 @@ mod login;
 mod mirror;
 mod reach;
 mod registries;
+mod route;
 mod session;
 mod sources;
 mod tls;

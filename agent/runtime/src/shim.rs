@@ -374,7 +374,7 @@ impl Pipes {
         if settings.terminal {
             return Ok(Self {
                 inner: Inner { input: None, output: None },
-                outer: Streams { output: [None, None], input: None, is_terminal: true },
+                outer: Streams { output: [None, None], input: None, is_terminal: true, peer: None },
             });
         }
         let (stdout, stdout_in) = make_pipe()?;
@@ -389,6 +389,7 @@ impl Pipes {
                 output: [Some(stdout), Some(stderr)],
                 input: outer_input,
                 is_terminal: false,
+                peer: None,
             },
         })
     }

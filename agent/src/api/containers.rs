@@ -32,6 +32,7 @@ use crate::task;
 pub(crate) struct ContainersApi {
     singles: Singles,
     execs: execs::Execs,
+    commits: commit::Locks,
 }
 
 impl From<SingleError> for Status {
@@ -59,7 +60,7 @@ fn runtime_error(error: &shoal_runtime::RuntimeError) -> Status {
 
 impl ContainersApi {
     pub(crate) fn new(singles: Singles) -> Self {
-        Self { singles, execs: execs::Execs::default() }
+        Self { singles, execs: execs::Execs::default(), commits: commit::Locks::default() }
     }
 
     fn node(&self) -> &Node {
@@ -418,7 +419,10 @@ impl Containers for ContainersApi {
                 let _busy = single.busy().await;
                 commit::commit(self.node(), &target, request, &caller).await?
             }
-            Target::Task(_) => commit::commit(self.node(), &target, request, &caller).await?,
+            Target::Task(task) => {
+                let _alone = self.commits.of(&task.id).lock_owned().await;
+                commit::commit(self.node(), &target, request, &caller).await?
+            }
         };
         Ok(Response::new(v1::CommitContainerResponse { id }))
     }

@@ -163,6 +163,10 @@ fn a_terminal_that_was_closed_is_read_when_it_is_opened_again() {
     agent.must(&["run", "-dt", "--name", "quiet", "busybox", "sh", "-c", script]);
     agent.must(&["wait", "quiet"]);
     assert_eq!(agent.must(&["logs", "quiet"]).trim(), "after");
+
+    agent.must(&["run", "-d", "--name", "box", "busybox", "sleep", "1000"]);
+    let script = script.replace("console", "tty");
+    assert_eq!(agent.must(&["exec", "-t", "box", "sh", "-c", &script]).trim(), "after");
 }
 
 #[test]

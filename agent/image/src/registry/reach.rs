@@ -10,7 +10,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nix::ifaddrs::getifaddrs;
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
@@ -154,16 +153,9 @@ fn literal(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok()
 }
 
-/// Has a device of this node's that address? Who can't tell says so.
+/// Is that address this node's? Who can't tell says so.
 fn is_own(address: IpAddr) -> bool {
-    let address = address.to_canonical();
-    let Ok(mut all) = getifaddrs() else { return true };
-    all.any(|device| {
-        device.address.is_some_and(|own| {
-            let v4 = own.as_sockaddr_in().map(|own| IpAddr::V4(own.ip()));
-            v4.or_else(|| own.as_sockaddr_in6().map(|own| IpAddr::V6(own.ip()))) == Some(address)
-        })
-    })
+    super::route::is_local(address).unwrap_or(true)
 }
 
 /// Where clouds tell a machine its keys, besides 169.254.169.254.

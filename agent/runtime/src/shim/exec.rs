@@ -235,6 +235,7 @@ fn start(
         let master = terminal.master;
         outer.input = master.try_clone().ok();
         outer.output[0] = Some(master);
+        outer.peer = Some(terminal.slave);
     }
     let helper = Process::find(helper).map_err(say)?;
     Ok(Starting { helper, command, streams: outer, failure })

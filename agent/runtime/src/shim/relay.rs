@@ -31,6 +31,9 @@ pub(super) struct Streams {
     pub(super) output: [Option<OwnedFd>; 2],
     pub(super) input: Option<OwnedFd>,
     pub(super) is_terminal: bool,
+    /// The process's own end of its terminal. Without, that would seem to have ended whenever the process has closed it, as
+    /// inits do between their messages to /dev/console.
+    pub(super) peer: Option<OwnedFd>,
 }
 
 pub(super) struct Relay {
@@ -44,9 +47,6 @@ pub(super) struct Relay {
     pub(super) follows_client: Option<Process>,
     clients: Vec<Client>,
     sink: Option<Sink>,
-    /// The container's end of its terminal. Without, that would seem to have ended whenever the container has closed it, as
-    /// inits do between their messages to /dev/console.
-    terminal: Option<OwnedFd>,
 }
 
 /// What a descriptor in the poll set is.
@@ -73,7 +73,6 @@ impl Relay {
             follows_client: None,
             clients: Vec::new(),
             sink,
-            terminal: None,
         })
     }
 
@@ -86,7 +85,8 @@ impl Relay {
         fcntl(&terminal, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         let input = terminal.try_clone().map_err(|_| Errno::EMFILE)?;
         let peer = sys::open_terminal_peer(terminal.as_fd());
-        self.terminal = Some(peer.map_err(|error| Errno::try_from(error).unwrap_or(Errno::EIO))?);
+        self.streams.peer =
+            Some(peer.map_err(|error| Errno::try_from(error).unwrap_or(Errno::EIO))?);
         self.streams.input = Some(input);
         self.streams.output[0] = Some(terminal);
         Ok(())

@@ -1,6 +1,8 @@
 //! Images of containers.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use shoal_image::{CommitOptions, ImageError, Reference};
 use shoal_proto::v1::CommitContainerRequest;
@@ -11,6 +13,20 @@ use super::{Target, runtime_error};
 use crate::node::Node;
 use crate::serve::Caller;
 use crate::{container, task};
+
+/// One for each task that is being committed: the end of one commit would let it go on during another.
+#[derive(Debug, Default)]
+pub(super) struct Locks(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>);
+
+impl Locks {
+    pub(super) fn of(&self, task: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, lock| lock.strong_count() > 0);
+        let lock = all.get(task).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(task.to_owned(), Arc::downgrade(&lock));
+        lock
+    }
+}
 
 /// Makes an image of what is in a container now, as long as somebody waits for it. Returns its id.
 pub(super) async fn commit(
