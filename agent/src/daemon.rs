@@ -34,7 +34,7 @@ use crate::node::{
 use crate::registry::{self, Port, Registry};
 use crate::role::{OwnRole, Setup};
 use crate::single::Singles;
-use crate::task::{Restarts, Succession, Tasks, collect_garbage};
+use crate::task::{Restarts, Tasks, collect_garbage};
 use crate::{format, host, lock, private, serve, session, share, shutdown, systemd};
 
 /// Where this node has images of the cluster's registry from.
@@ -390,7 +390,6 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         cluster: watch::Sender::default(),
         network_trouble: watch::Sender::default(),
         trouble: watch::Sender::default(),
-        succession: Succession::default(),
         restarts: Restarts::default(),
         leaving: Mutex::default(),
     }))

@@ -29,7 +29,7 @@ use tokio::sync::watch;
 
 use crate::container::Users;
 use crate::handle::Handle;
-use crate::task::{ClusterView, Restarts, Succession};
+use crate::task::{ClusterView, Restarts};
 
 pub(crate) use checks::Checks;
 pub(crate) use fabric::{Fabric, Local};
@@ -82,8 +82,6 @@ pub(crate) struct Shared {
     pub(crate) network_trouble: watch::Sender<Option<String>>,
     /// Why no new tasks can come to this node; empty when they can. See [`disk`].
     pub(crate) trouble: watch::Sender<String>,
-    /// What tasks are to take over from others.
-    pub(crate) succession: Succession,
     pub(crate) restarts: Restarts,
     /// Tasks that the managers have forgotten and that have not ended yet.
     pub(crate) leaving: Mutex<BTreeMap<String, Task>>,

@@ -25,8 +25,6 @@ use tokio::task::{JoinHandle, JoinSet};
 pub(crate) use assigned::{Assigned, ClusterView, mtu, port};
 pub(crate) use cleanup::{collect_garbage, forget_files, release_run};
 pub(crate) use container::{described, name, settings};
-use inheritance::Claim;
-pub(crate) use inheritance::Succession;
 pub(crate) use stop::{Restarts, stop_by_hand};
 pub(crate) use template::fill_in;
 
@@ -162,10 +160,6 @@ impl Tasks {
         if let Err(error) = self.node.statuses.save_assignments(self.assigned.to_message()) {
             tracing::warn!(%error, "can't keep the assignments on disk");
         }
-        // Before anything is told to end: that leaves its files to the next.
-        let claim = |(id, task): (&String, &Task)| (id.clone(), Claim::new(&self.node, task));
-        let new = self.assigned.tasks().iter().filter(|(id, _)| !self.workers.contains_key(*id));
-        let mut claims: BTreeMap<String, Claim> = new.map(claim).collect();
         for (id, task) in self.assigned.tasks() {
             match self.workers.get(id) {
                 Some(worker) => {
@@ -175,10 +169,7 @@ impl Tasks {
                     }
                 }
                 None => {
-                    let claim = claims.remove(id);
-                    let claim = claim.unwrap_or_else(|| Claim::new(&self.node, task));
-                    let worker =
-                        start(self.node.clone(), task.clone(), self.assigned.clone(), claim);
+                    let worker = start(self.node.clone(), task.clone(), self.assigned.clone());
                     self.workers.insert(id.clone(), worker);
                 }
             }
@@ -207,8 +198,7 @@ impl Tasks {
         for id in self.node.images.snapshots().await.unwrap_or_default() {
             let is_over = self.workers.get(&id).is_some_and(|worker| worker.handle.is_finished());
             if let Some(task) = self.assigned.tasks().get(&id).filter(|_| is_over) {
-                let state = self.node.statuses.status(&id).unwrap_or_default().state();
-                inheritance::leave(&self.node, task, state, inheritance::desired(task)).await;
+                inheritance::leave(&self.node, task, inheritance::desired(task)).await;
             }
         }
     }
@@ -271,10 +261,10 @@ impl Tasks {
     }
 }
 
-fn start(node: Node, task: Task, assigned: Assigned, claim: Claim) -> Worker {
+fn start(node: Node, task: Task, assigned: Assigned) -> Worker {
     let (desired, wanted) = watch::channel(inheritance::desired(&task));
     let (overtaken, lost) = watch::channel(None);
     let networks = assigned.networks().clone();
-    let handle = tokio::spawn(worker::run(node, task.clone(), networks, wanted, lost, claim));
+    let handle = tokio::spawn(worker::run(node, task.clone(), networks, wanted, lost));
     Worker { task, desired, overtaken, handle }
 }

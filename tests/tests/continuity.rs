@@ -564,11 +564,51 @@ fn volumes_without_a_name_are_in_use_while_their_slot_has_no_container() {
     let agent = start();
     make(&agent, "db", "100ms", &["--restart-condition", "none"]);
     assert_ne!(agent.ctl(&["service", "update", "-q", "--args", "false", "db"]).code, 0);
-    let layers = || fs::read_dir(agent.dir().join("data/images/snapshots")).unwrap().count();
-    until("no layer is left", layers, |count| *count == 0);
     agent.must(&["volume", "prune", "-f"]);
     agent.must(&["service", "rollback", "-q", "db"]);
     waits_for(&agent, "db", "start kept", 1);
+}
+
+#[test]
+fn the_files_of_a_task_that_nothing_follows_can_be_copied_until_its_service_goes() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let create = ["service", "create", "-d", "--name", "once", "--restart-condition", "none"];
+    agent.must(&[&create[..], &["busybox", "sh", "-c", "echo result >/out"]].concat());
+    until(
+        "it has ended",
+        || agent.must(&["service", "ps", "once"]),
+        |all| all.contains("Complete"),
+    );
+    assert!(agent.must(&["cp", "once.1:/out", "-"]).contains("result\n"));
+    agent.must(&["service", "rm", "once"]);
+    let layers = || fs::read_dir(agent.dir().join("data/images/snapshots")).unwrap().count();
+    until("no layer is left", layers, |count| *count == 0);
+}
+
+#[test]
+fn a_container_is_not_ill_for_having_stood_still() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let check = ["--health-cmd", "sleep 1", "--health-interval", "1ms", "--health-timeout", "4s"];
+    agent.must(
+        &[&["run", "-d", "--name", "box"][..], &check, &["busybox", "sleep", "1000"]].concat(),
+    );
+    let results =
+        || agent.must(&["inspect", "-f", "{{range .State.Health.Log}}{{.ExitCode}}{{end}}", "box"]);
+    until("it has been checked", results, |codes| codes.contains('0'));
+    agent.must(&["pause", "box"]);
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    let before = results();
+    agent.must(&["unpause", "box"]);
+    let after = until("it has been checked again", results, |codes| *codes != before);
+    assert!(after.trim().bytes().all(|code| code == b'0'), "{after}");
 }
 
 #[test]

@@ -145,7 +145,8 @@ impl Root {
                 let folder = self.folder.plain(folder.strip_prefix("/").unwrap_or(folder))?;
                 match folder.stat()?.st_mode & libc::S_IXOTH {
                     0 => Err(io::ErrorKind::PermissionDenied.into()),
-                    _ => folder.resolve(Path::new(name), flags, own),
+                    // One could lead behind a folder that is closed.
+                    _ => folder.resolve(Path::new(name), flags, own | ResolveFlags::NO_SYMLINKS),
                 }
             }
             (false, false) => self.folder.resolve(path, flags, own),

@@ -1,6 +1,7 @@
 //! Health checks, as Docker runs them: a command in the container at an interval; so many failures
 //! in a row make it unhealthy; failures in the start period don't count.
 
+use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use shoal_image::HealthCheck;
@@ -20,6 +21,8 @@ const RETRIES: u32 = 3;
 const EARLY: Duration = Duration::from_millis(100);
 /// Between two reports of checks that fail.
 const QUIET: Duration = Duration::from_secs(1);
+/// Between two looks at whether a container is paused.
+const GLANCE: Duration = Duration::from_millis(100);
 /// Docker keeps as much of a check's output.
 const MAX_OUTPUT: usize = 4096;
 
@@ -160,8 +163,16 @@ pub(crate) async fn run(node: Node, id: String, check: Check, verdicts: mpsc::Se
 }
 
 async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), String> {
-    let started_at = Some(timestamp(SystemTime::now()));
-    let said = ask(node, id, check).await;
+    let (started_at, said) = loop {
+        until_paused(node, id, false).await;
+        let started_at = Some(timestamp(SystemTime::now()));
+        let mut asking = pin!(ask(node, id, check));
+        tokio::select! {
+            said = &mut asking => break (started_at, said),
+            // Who was made to stand still, as for a commit, is not ill for being late.
+            () = until_paused(node, id, true) => drop(asking.await),
+        }
+    };
     let (exit_code, output) = match &said {
         Ok((exit_code, output)) => (*exit_code, output.clone()),
         Err(words) => (-1, words.clone()),
@@ -171,6 +182,12 @@ async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), String> {
     match said? {
         (0, _) => Ok(()),
         (code, output) => Err(failure(code, &output)),
+    }
+}
+
+async fn until_paused(node: &Node, id: &str, is_paused: bool) {
+    while node.runtime.is_paused(id) != is_paused {
+        tokio::time::sleep(GLANCE).await;
     }
 }
 

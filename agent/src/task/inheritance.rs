@@ -2,64 +2,18 @@
 //! what its container has written is its slot's: the next attempt on the same node goes on with it, as
 //! the same container does that Compose starts again.
 //!
-//! What has ended therefore keeps its writable layer for as long as another may come for it, and its
+//! What has ended therefore keeps its writable layer until its slot has gone on, also for `ctl cp`, and its
 //! volumes without a name until the managers have forgotten it. An attempt has them from before its
 //! container is made: whose they were, the managers see by its `lineage`.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use shoal_image::Image;
-use shoal_proto::v1::{Predecessor, RestartCondition, Task, TaskState, TaskStatus};
+use shoal_proto::v1::{Predecessor, Task, TaskState, TaskStatus};
 
 use crate::container;
 use crate::node::Node;
 
 /// Of a task that has had no container.
 const NO_LINEAGE: u64 = 0;
-
-/// The attempts on this node that others are yet to go on from, and how many.
-#[derive(Debug, Default)]
-pub(crate) struct Succession(Mutex<BTreeMap<String, usize>>);
-
-impl Succession {
-    fn awaited(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// A task's claim on what its predecessors leave: it is kept for it until this is dropped.
-pub(super) struct Claim {
-    node: Node,
-    predecessors: Vec<String>,
-}
-
-impl Claim {
-    pub(super) fn new(node: &Node, task: &Task) -> Self {
-        let predecessors = task.predecessors.iter().map(|one| one.task_id.clone()).collect();
-        let claim = Self { node: node.clone(), predecessors };
-        let mut awaited = node.succession.awaited();
-        for one in &claim.predecessors {
-            *awaited.entry(one.clone()).or_default() += 1;
-        }
-        drop(awaited);
-        claim
-    }
-}
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        let mut awaited = self.node.succession.awaited();
-        for one in &self.predecessors {
-            if let Some(count) = awaited.get_mut(one) {
-                *count -= 1;
-                if *count == 0 {
-                    awaited.remove(one);
-                }
-            }
-        }
-    }
-}
 
 /// What a task begins with.
 pub(super) struct Inheritance {
@@ -177,11 +131,9 @@ pub(super) fn made(task: &Task) -> u64 {
     task.meta.map_or(0, |meta| meta.created_version)
 }
 
-/// Takes the writable layer away of one that has ended, unless another attempt may come for it.
-pub(super) async fn leave(node: &Node, task: &Task, state: TaskState, desired: TaskState) {
-    let is_awaited = || node.succession.awaited().contains_key(&task.id);
-    // One that is to be removed goes with all that it has.
-    if desired < TaskState::Remove && (gets_another(task, state) || is_awaited()) {
+/// Takes the writable layer away of one that has ended, where it is to be removed.
+pub(super) async fn leave(node: &Node, task: &Task, desired: TaskState) {
+    if desired < TaskState::Remove {
         return;
     }
     if let Err(error) = node.images.remove_snapshot(&task.id).await {
@@ -192,44 +144,4 @@ pub(super) async fn leave(node: &Node, task: &Task, state: TaskState, desired: T
 /// What the managers want of a task, for its container: that of a spent one is to be removed.
 pub(super) fn desired(task: &Task) -> TaskState {
     if task.spent { TaskState::Remove } else { task.desired_state() }
-}
-
-/// Whether its slot may have a further attempt of its spec. What the managers have ended, they may want
-/// again: its node was drained, or out of reach.
-fn gets_another(task: &Task, state: TaskState) -> bool {
-    let policy = task.spec.as_ref().and_then(|spec| spec.restart).unwrap_or_default();
-    let is_job = task.job_iteration > 0;
-    match (state, policy.condition()) {
-        (TaskState::Complete, RestartCondition::Any) => !is_job,
-        (TaskState::Shutdown, _) => !is_job,
-        (TaskState::Complete, _) | (_, RestartCondition::None) => false,
-        (_, RestartCondition::Any | RestartCondition::OnFailure) => true,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_proto::v1::{RestartPolicy, TaskSpec};
-
-    use super::*;
-
-    #[test]
-    fn a_layer_is_kept_while_another_attempt_may_come_for_it() {
-        use RestartCondition::{Any, None as Never, OnFailure};
-        use TaskState::{Complete, Failed, Shutdown};
-        let kept = |condition: RestartCondition, job, state| {
-            let mut restart = RestartPolicy::default();
-            restart.set_condition(condition);
-            let spec = TaskSpec { restart: Some(restart), ..TaskSpec::default() };
-            let task = Task { spec: Some(spec), job_iteration: job, ..Task::default() };
-            gets_another(&task, state)
-        };
-        assert!(kept(Any, 0, Failed));
-        assert!(kept(Any, 0, Complete), "it is started again");
-        assert!(!kept(Any, 1, Complete), "a job has done its work");
-        assert!(kept(OnFailure, 1, Failed));
-        assert!(!kept(OnFailure, 0, Complete));
-        assert!(!kept(Never, 0, Failed));
-        assert!(kept(Never, 0, Shutdown), "its node was drained, and may be active again");
-    }
 }

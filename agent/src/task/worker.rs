@@ -11,9 +11,8 @@ use shoal_proto::v1::{ContainerSpec, Health, Network, Task, TaskState, TaskStatu
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
 use tokio::sync::watch;
 
-use super::inheritance::{self, Claim};
 use super::stop::stop;
-use super::{assigned, cleanup, container, disowned, fence};
+use super::{assigned, cleanup, container, disowned, fence, inheritance};
 use crate::container::{UNKNOWN_END, health, hook};
 use crate::node::{Node, shorten};
 
@@ -46,12 +45,9 @@ pub(super) async fn run(
     networks: BTreeMap<String, Network>,
     desired: watch::Receiver<TaskState>,
     overtaken: watch::Receiver<Option<String>>,
-    claim: Claim,
 ) {
     let status = node.statuses.status(&task.id).unwrap_or_default();
-    // One that an agent before this one has started has what it gets.
-    let claim = (status.state() < TaskState::Starting).then_some(claim);
-    let mut worker = Worker { node, task, networks, desired, overtaken, status, claim };
+    let mut worker = Worker { node, task, networks, desired, overtaken, status };
     if worker.status.state().is_terminal() {
         // Over before this agent began: the manager may not have heard.
         worker.node.reports.put(&worker.task.id, worker.status.clone());
@@ -73,7 +69,6 @@ struct Worker {
     desired: watch::Receiver<TaskState>,
     overtaken: watch::Receiver<Option<String>>,
     status: TaskStatus,
-    claim: Option<Claim>,
 }
 
 impl Worker {
@@ -179,7 +174,6 @@ impl Worker {
         self.status.lineage = inherited.lineage;
         self.status.container_id.clone_from(&self.task.id);
         self.keep();
-        self.claim = None;
         let pid = container::start(&self.node, &self.task, &self.networks, prepared, &self.desired)
             .await?;
         self.status.pid = pid;
@@ -239,6 +233,12 @@ impl Worker {
         match self.state().await {
             Ok(ContainerState::Running { pid, started_at }) => {
                 self.status.pid = pid;
+                // A commit that was cut off has left it so.
+                if self.node.runtime.is_paused(&self.task.id)
+                    && let Err(error) = self.node.runtime.pause(&self.task.id, false)
+                {
+                    tracing::warn!(task.id = self.task.id, %error, "it stays paused");
+                }
                 let mut ports = container::ports(&self.task);
                 ports.extend(self.status.ports.iter().filter_map(assigned::port));
                 if let Err(error) = self.node.network.claim_ports(&self.task.id, &ports).await {
@@ -407,7 +407,7 @@ impl Worker {
         self.keep();
         cleanup::release_run(&self.node, &self.task.id).await;
         let desired = *self.desired.borrow();
-        inheritance::leave(&self.node, &self.task, state, desired).await;
+        inheritance::leave(&self.node, &self.task, desired).await;
         self.log(from);
         self.node.reports.put(&self.task.id, self.status.clone());
     }

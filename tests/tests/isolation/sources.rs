@@ -167,6 +167,9 @@ fn with_users_of_its_own_nothing_is_reached_behind_a_closed_folder() {
     let image = lab.image("users", config, |root| symlink("/etc", root.join("x")).unwrap());
     let home = lab.ctl(&[&run[..], &[&format!("{text}/closed:/x"), &image]].concat());
     assert!(!home.stdout.contains("/secret"), "{home:?}");
+    symlink("closed/passwd", share.join("passwd")).unwrap();
+    let home = lab.ctl(&[&run[..], &[&format!("{text}:/x"), &image]].concat());
+    assert!(!home.stdout.contains("/secret"), "{home:?}");
     lab.judge();
 }
 
@@ -232,6 +235,17 @@ fn a_file_is_mounted_over_a_link_to_nothing() {
     let cover = ["-v", &format!("{text}:/app:ro"), "-v", "/dev/null:/app/.env"];
     let refused = lab.run(&cover, &["cat", "/app/conf/env"]);
     assert!(refused.stderr.contains("leads to nothing"), "{refused:?}");
+}
+
+#[test]
+fn no_image_has_its_devices_made_in_a_folder_of_the_hosts() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = share(&lab, &[""]);
+    let config = json!({"Volumes": {"/dev/pts": {}, "/dev/shm": {}, "/dev/mqueue": {}}});
+    let image = lab.image("devices", config, |root| symlink("/dev", root.join("data")).unwrap());
+    let refused = lab.ctl(&["run", "--rm", "-v", &format!("{text}:/data"), &image, "true"]);
+    assert!(refused.stderr.contains("by the image's links that is /dev"), "{refused:?}");
+    assert_eq!(fs::read_dir(share).unwrap().count(), 0);
 }
 
 #[test]

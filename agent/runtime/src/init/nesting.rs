@@ -63,7 +63,7 @@ impl Nesting {
     ///
     /// # Errors
     /// Those of [`Self::find_place`]. The place is the root itself, where the command would not see what is mounted, and an
-    /// exec nothing but; or it is around a mount that has come first, as their paths did not tell.
+    /// exec nothing but; links lead to what is the kernel's, where devices would be made in it; or it is around a mount that has come first, as their paths did not tell.
     pub(super) fn take_place(
         &mut self,
         root: &Root,
@@ -84,6 +84,11 @@ impl Nesting {
         };
         if place.parent().is_none() {
             return Err(io::Error::other("by the image's links that is the root itself"));
+        }
+        // Debian's /run/shm leads there.
+        if is_kernels(&place) && !is_kernels(path) && !place.starts_with("/dev/shm") {
+            let place = excerpt(&place.to_string_lossy());
+            return Err(io::Error::other(format!("by the image's links that is {place}")));
         }
         let mut within = self.mounted.iter().filter(|(_, other)| below(&place, other).is_some());
         if let Some((hidden, _)) = within.find(|(asked, _)| !asked.starts_with(path)) {
