@@ -34,8 +34,9 @@ pub use error::ArchiveError;
 use input::Input;
 use view::View;
 
+use crate::init::covers::hide;
 use crate::init::enter_user_namespace;
-use crate::init::mounts::{bind, hide, mount_overlay, mount_root};
+use crate::init::mounts::{bind, mount_overlay, mount_root};
 use crate::init::nesting::Nesting;
 use crate::layer::{self, Mounted};
 use crate::plan::{IdRange, Rootfs};
@@ -294,7 +295,8 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<f
         mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), none).map_err(say)?;
     }
     let root = mount_root(at, &files.rootfs, at, files.users.zip(handle))?;
-    let mut nesting = Nesting::default();
+    let targets = files.mounts.iter().map(Mount::destination).chain(&files.covered);
+    let mut nesting = Nesting::of(targets.cloned());
     for mount in &files.mounts {
         match bind(&root, &mut nesting, mount, handle) {
             // Its place is missing in a folder that can only be read, where none is made.
@@ -304,7 +306,7 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<f
         }
     }
     for path in &files.covered {
-        hide(&root, path).map_err(|error| format!("hide {}: {error}", path.display()))?;
+        hide(&root, &nesting, path).map_err(|error| format!("hide {}: {error}", path.display()))?;
     }
     if files.read_only {
         let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;

@@ -4,6 +4,7 @@
 //! to start, and execs. Whatever fails is told to the shim over a pipe; the pipe closing on exec
 //! is the good news.
 
+pub(crate) mod covers;
 pub(crate) mod hooks;
 mod image;
 mod mount_options;
@@ -33,6 +34,7 @@ use crate::root::Root;
 use crate::shim::user_namespace::UserNamespace;
 use crate::shim::{Settings, mount_lock};
 use crate::sys::{self, Successor};
+use nesting::Nesting;
 use process::{Crossing, ExecFailure, NOT_EXECUTABLE, Prepared};
 use terminal::Terminal;
 
@@ -134,7 +136,7 @@ fn prepare(
     }
     let number = processes.as_ref().map(File::metadata).transpose();
     let number = number.map_err(|error| format!("look at the other pid namespace: {error}"))?;
-    let root = mounts::set_up(
+    let (root, nesting) = mounts::set_up(
         dir,
         &plan,
         user.as_ref().map(|user| user.user.as_fd()),
@@ -150,7 +152,7 @@ fn prepare(
     let prepared = process::prepare(&root, &plan)?;
     let terminal = match plan.terminal {
         true => {
-            let Terminal { master, slave } = open_console(&root, &plan, prepared.uid())?;
+            let Terminal { master, slave } = open_console(&root, &nesting, &plan, prepared.uid())?;
             // As the host's root: a container's users could not send it while others who are the same to the
             // kernel have sent too many (unix(7), "ETOOMANYREFS").
             sys::send_descriptor(report, TERMINAL, master.as_fd())
@@ -159,7 +161,8 @@ fn prepare(
         }
         false => None,
     };
-    mounts::protect(&root, &plan)?;
+    covers::protect(&root, &nesting, &plan)?;
+    drop(nesting);
     mounts::switch_root(&root)?;
     hand_over_root(report).map_err(|error| format!("hand the root over: {error}"))?;
     // In a user namespace they are locked below. Who may mount has the host, and may want to unmount.
@@ -206,7 +209,7 @@ pub(crate) fn enter_user_namespace(handle: BorrowedFd<'_>) -> Result<(), String>
 }
 
 /// The container's terminal, which also stands at /dev/console (runtime-spec, "process.terminal").
-fn open_console(root: &Root, plan: &Plan, uid: u32) -> Result<Terminal, String> {
+fn open_console(root: &Root, nesting: &Nesting, plan: &Plan, uid: u32) -> Result<Terminal, String> {
     let size = plan.spec.process().as_ref().and_then(|process| process.console_size());
     let size = size.map_or((0, 0), |size| (size.width() as u16, size.height() as u16));
     let terminal = terminal::open(root, size)?;
@@ -214,7 +217,7 @@ fn open_console(root: &Root, plan: &Plan, uid: u32) -> Result<Terminal, String> 
     let uid = plan.ids.map_or(uid, |ids| ids.outside((uid, 0)).0);
     nix::unistd::fchown(&terminal.slave, Some(nix::unistd::Uid::from_raw(uid)), None)
         .map_err(|error| say(error.into()))?;
-    mounts::show_console(root, &terminal.slave).map_err(say)?;
+    mounts::show_console(root, nesting, &terminal.slave).map_err(say)?;
     Ok(terminal)
 }
 

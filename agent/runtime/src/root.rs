@@ -27,6 +27,8 @@ pub(crate) struct Root {
     folder: Folder,
     /// The host's numbers of the container's users, where it has its own.
     users: Option<IdRange>,
+    /// What no path may do, besides leading out.
+    refused: ResolveFlags,
 }
 
 /// What a container's root, who is this user of the host's, may not make.
@@ -50,12 +52,21 @@ impl Root {
 
     /// A folder of the host's that is one.
     pub(crate) fn at(folder: &Path) -> io::Result<Self> {
-        Folder::at(folder).map(|folder| Self { folder, users: None })
+        Folder::at(folder).map(|folder| Self {
+            folder,
+            users: None,
+            refused: ResolveFlags::empty(),
+        })
     }
 
     /// The same of a container with these users, whose root this process makes files as ([`Self::make`]).
     pub(crate) fn with_users(self, users: Option<IdRange>) -> Self {
         Self { users, ..self }
+    }
+
+    /// The same where paths may not do that.
+    pub(crate) fn refusing(self, refused: ResolveFlags) -> Self {
+        Self { refused, ..self }
     }
 
     /// One of its mounts in its place.
@@ -66,7 +77,11 @@ impl Root {
 
     /// Opens what a path means to the container's own processes.
     pub(crate) fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-        self.folder.open(path, flags)
+        self.folder.resolve(
+            path,
+            flags,
+            ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | self.refused,
+        )
     }
 
     /// Opens what is there itself: a link anywhere on the way is an error (ELOOP).

@@ -249,6 +249,20 @@ fn no_image_has_its_devices_made_in_a_folder_of_the_hosts() {
 }
 
 #[test]
+fn no_image_has_a_folder_made_in_what_is_to_be_covered() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = share(&lab, &[".git"]);
+    let config = json!({"Volumes": {"/a/index.lock": {}}});
+    let image = lab.image("locking", config, |root| symlink("/src/.git", root.join("a")).unwrap());
+    for cover in [["-v", &format!("{text}/.git:/src/.git:ro")], ["--tmpfs", "/src/.git"]] {
+        let run = ["run", "--rm", "-v", &format!("{text}:/src")];
+        let refused = lab.ctl(&[&run[..], &cover, &[&image, "true"]].concat());
+        assert!(refused.stderr.contains("/src/.git would hide it"), "{refused:?}");
+        assert!(!share.join(".git/index.lock").exists());
+    }
+}
+
+#[test]
 fn an_image_that_is_called_like_a_folder_of_the_hosts_leads_no_mount_out_of_itself() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let image = lab.image("linking", json!({}), |root| symlink("/tmp", root.join("x")).unwrap());

@@ -1,9 +1,13 @@
-//! A container's view of the file system: its root, the mounts of its spec, what is hidden.
+//! A container's view of the file system: its root, and the mounts of its spec.
 //!
 //! All is done before the root is switched, with no process of the container's about, and on
 //! descriptors: each place is opened below the new root ([`Root`]) and mounted over as what it is.
 //! Below /proc, /sys and /dev no link is followed at all, so that what is hidden there is hidden
 //! where the container looks for it.
+//!
+//! The root's own folders may be moved meanwhile, with what is mounted on them: another container can have kept the
+//! mount of an earlier run, by a descriptor that it was sent. So every mount is held, and what is in it is opened from
+//! there ([`Nesting`]), never from the root.
 
 use std::ffi::OsStr;
 use std::io;
@@ -16,14 +20,14 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, fstat, makedev, mkdirat, mknodat, umask};
 use nix::unistd::symlinkat;
 use oci_spec::runtime::{LinuxDevice, LinuxDeviceType, Mount};
-use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, statx};
+use rustix::fs::{OFlags, ResolveFlags};
 use shoal_files::Folder;
 
 use super::mount_options::Options;
 use super::nesting::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_image};
 use super::{hooks, image, ownership, processes, propagation, shared_memory};
 use crate::plan::{IdRange, Plan, Rootfs};
-use crate::root::{NULL, Root, is_procfs};
+use crate::root::{Root, is_procfs};
 use crate::spec::is_shared_memory;
 use crate::sys::{attach_mount, clone_mount, clone_opened, map_owners, restrict_mount};
 
@@ -44,14 +48,14 @@ const REPLACEABLE: [&str; 8] = [
     "/proc/uptime",
 ];
 
-/// Mounts everything below the container's folder; returns the root that it is to have. `joined` is the number of
+/// Mounts everything below the container's folder; returns the root that it is to have, and its mounts. `joined` is the number of
 /// the pid namespace, when that is another container's.
 pub(super) fn set_up(
     dir: &Path,
     plan: &Plan,
     user: Option<BorrowedFd<'_>>,
     joined: Option<u64>,
-) -> Result<Root, String> {
+) -> Result<(Root, Nesting), String> {
     let say = |entry: &Mount, error: io::Error| {
         let target = entry.destination().display();
         match entry.source() {
@@ -90,38 +94,38 @@ pub(super) fn set_up(
     }
     let root = mount_root(&at, &plan.rootfs, &dir.join("layers"), plan.ids.zip(user))?;
     make_marks(&root).map_err(|error| format!("make /.dockerenv and /etc/mtab: {error}"))?;
-    let mut nesting = Nesting::default();
+    let mut nesting = Nesting::of(entries().map(|entry| entry.destination().clone()));
     for (entry, tree) in entries().zip(trees) {
         let mounted = match tree {
             Some(tree) => attach(&root, &mut nesting, entry, &tree, user),
-            None => mount_new(&root, &mut nesting, entry, plan),
+            None => mount_new(&root, &mut nesting, entry, plan, dir),
         };
         mounted.map_err(|error| say(entry, error))?;
     }
     if nesting.has_shared {
-        check_later_places(&root, plan)?;
+        check_later_places(&root, &nesting, plan)?;
     }
-    make_devices(&root).map_err(|error| format!("make /dev: {error}"))?;
+    make_devices(&root, &nesting).map_err(|error| format!("make /dev: {error}"))?;
     let linux = plan.spec.linux().as_ref();
     for device in linux.and_then(|linux| linux.devices().as_ref()).into_iter().flatten() {
         make_device(&root, &nesting, device, plan.ids)
             .map_err(|error| format!("make device {}: {error}", device.path().display()))?;
     }
     hooks::run(dir, &plan.spec)?;
-    Ok(root)
+    Ok((root, nesting))
 }
 
 /// What is hidden or write-protected, and the console, is mounted later; an image's link may have put a shared mount there.
-fn check_later_places(root: &Root, plan: &Plan) -> Result<(), String> {
+fn check_later_places(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(), String> {
     let linux = plan.spec.linux().iter();
     let paths = linux.flat_map(|linux| linux.masked_paths().iter().chain(linux.readonly_paths()));
     let console = plan.terminal.then_some("/dev/console");
     for path in paths.flatten().map(String::as_str).chain(console) {
         // It may be made meanwhile.
-        let mut nearest =
-            Path::new(path).ancestors().flat_map(|way| root.open_plain(way, OFlags::PATH));
-        let checked =
-            nearest.next().map_or(Ok(()), |place| propagation::check_place(place.as_fd()));
+        let checked = nesting.within(root, Path::new(path)).and_then(|(outer, rest)| {
+            let mut nearest = rest.ancestors().flat_map(|way| outer.open_plain(way, OFlags::PATH));
+            nearest.next().map_or(Ok(()), |place| propagation::check_place(place.as_fd()))
+        });
         checked.map_err(|error| format!("mount at {path}: {error}"))?;
     }
     Ok(())
@@ -184,7 +188,7 @@ pub(super) fn common_folder(paths: &[PathBuf]) -> PathBuf {
 }
 
 /// A target by descriptor, as a path that `mount` takes.
-fn by_fd(fd: &impl AsRawFd) -> PathBuf {
+pub(super) fn by_fd(fd: &impl AsRawFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()))
 }
 
@@ -220,7 +224,7 @@ pub(super) fn open_part(source: &Path, part: &Path, options: &Options) -> io::Re
     })
 }
 
-fn is_folder(opened: &OwnedFd) -> io::Result<bool> {
+pub(super) fn is_folder(opened: &OwnedFd) -> io::Result<bool> {
     Ok(fstat(opened)?.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits())
 }
 
@@ -271,13 +275,17 @@ fn attach(
     Ok(())
 }
 
-/// Mounts a file system of the container's own.
-fn mount_new(root: &Root, nesting: &mut Nesting, entry: &Mount, plan: &Plan) -> io::Result<()> {
+/// Mounts a file system of the container's own: first at `aside`, a folder of the host's, where it is certain that what is
+/// opened is that mount.
+fn mount_new(
+    root: &Root,
+    nesting: &mut Nesting,
+    entry: &Mount,
+    plan: &Plan,
+    aside: &Path,
+) -> io::Result<()> {
     let kind = entry.typ().as_deref().unwrap_or_default();
     let options = Options::of(entry);
-    if kind == "cgroup" {
-        return mount_cgroups(root, entry.destination(), plan, options.flags);
-    }
     let mut data = options.data;
     if kind == "tmpfs" && !data.iter().any(|option| option.starts_with("mode=")) {
         // As with runc: it has the rights of the folder that it hides.
@@ -287,11 +295,18 @@ fn mount_new(root: &Root, nesting: &mut Nesting, entry: &Mount, plan: &Plan) -> 
             Err(error) => return Err(error),
         }
     }
-    let (target, _) = place(root, nesting, entry.destination(), false)?;
+    let (target, place) = place(root, nesting, entry.destination(), false)?;
     check_target(entry.destination(), &target, kind == "proc")?;
     let data = (!data.is_empty()).then(|| data.join(","));
     let source = entry.source().as_deref().unwrap_or(Path::new(kind));
-    Ok(mount(Some(source), &by_fd(&target), Some(kind), options.flags, data.as_deref())?)
+    match kind {
+        "cgroup" => mount_cgroups(aside, plan, options.flags)?,
+        _ => mount(Some(source), aside, Some(kind), options.flags, data.as_deref())?,
+    }
+    let tree = Root::at(aside)?.as_fd().try_clone_to_owned()?;
+    attach_mount(tree.as_fd(), target.as_fd())?;
+    nesting.add_own(entry.destination(), place, tree);
+    Ok(())
 }
 
 /// At /proc there is the kernel's or nothing, and little in it can be replaced.
@@ -328,10 +343,12 @@ fn place(
     is_file: bool,
 ) -> io::Result<(OwnedFd, PathBuf)> {
     let Place { path: place, is_link } = nesting.take_place(root, path, is_file)?;
-    let (outer, rest) = nesting.within(root, &place)?;
     let target = match is_link {
-        true => outer.open_plain(&rest, OFlags::PATH | OFlags::NOFOLLOW)?,
-        false => open_target(&outer, &rest, is_file)?,
+        true => {
+            let (outer, rest) = nesting.within(root, &place)?;
+            outer.open_plain(&rest, OFlags::PATH | OFlags::NOFOLLOW)?
+        }
+        false => open_target(root, nesting, &place, is_file)?,
     };
     if nesting.has_shared {
         propagation::check_place(target.as_fd())?;
@@ -339,16 +356,24 @@ fn place(
     Ok((target, place))
 }
 
-/// Opens the target below the root, made with its parents when it is missing.
-fn open_target(root: &Root, path: &Path, is_file: bool) -> io::Result<OwnedFd> {
-    match open_existing(root, path) {
+/// Opens a place, made with its parents when it is missing.
+fn open_target(root: &Root, nesting: &Nesting, place: &Path, is_file: bool) -> io::Result<OwnedFd> {
+    let (root, path) = nesting.way_to(root, place)?;
+    let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+        return root.open_plain(&path, OFlags::PATH);
+    };
+    let linked = |error: io::Error| match error.raw_os_error() {
+        Some(libc::ELOOP) => linked_by_the_image(),
+        _ => error,
+    };
+    let folder = root.make_folder(folder).map_err(linked)?;
+    let plain = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    let within = Folder::from(folder.try_clone()?);
+    let open = || within.resolve(Path::new(name), OFlags::PATH, plain).map_err(linked);
+    match open() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         other => return other,
     }
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
-        return Err(io::ErrorKind::InvalidInput.into());
-    };
-    let folder = root.make_folder(folder)?;
     let make = || match is_file {
         true => {
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
@@ -357,40 +382,33 @@ fn open_target(root: &Root, path: &Path, is_file: bool) -> io::Result<OwnedFd> {
         false => mkdirat(&folder, name, Mode::from_bits_truncate(0o755)),
     };
     match root.make(&folder, make)? {
-        Ok(()) | Err(Errno::EEXIST) => open_existing(root, path),
+        Ok(()) | Err(Errno::EEXIST) => open(),
         Err(error) => Err(root.refusal(error)),
     }
 }
 
 /// Shows the container its own cgroups, mostly read-only.
-fn mount_cgroups(root: &Root, path: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
-    let target = open_target(root, path, false)?;
+fn mount_cgroups(at: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
     // From the host's cgroup namespace a mount sets the hierarchy's options for all, `nsdelegate` for one (cgroups(7)).
     let mounts =
         (!plan.cgroup_namespace).then(|| std::fs::read("/proc/self/mounts")).transpose()?;
     let mounts = String::from_utf8_lossy(mounts.as_deref().unwrap_or_default());
     let unified = unified_options(&mounts);
     if plan.cgroup_v1.is_empty() {
-        return Ok(mount(
-            Some("cgroup"),
-            &by_fd(&target),
-            Some("cgroup2"),
-            flags,
-            Some(&*unified),
-        )?);
+        return Ok(mount(Some("cgroup"), at, Some("cgroup2"), flags, Some(&*unified))?);
     }
     let mode = Some("mode=755,size=64k");
     let writable = flags - MsFlags::MS_RDONLY;
-    mount(Some("tmpfs"), &by_fd(&target), Some("tmpfs"), writable, mode)?;
+    mount(Some("tmpfs"), at, Some("tmpfs"), writable, mode)?;
     for (name, options) in &plan.cgroup_v1 {
-        let at = open_target(root, &path.join(name), false)?;
+        let at = at.join(name);
+        nix::unistd::mkdir(&at, Mode::from_bits_truncate(0o755))?;
         let (kind, data) =
             if options.is_empty() { ("cgroup2", &unified) } else { ("cgroup", options) };
-        mount(Some("cgroup"), &by_fd(&at), Some(kind), flags, Some(data.as_str()))?;
+        mount(Some("cgroup"), &at, Some(kind), flags, Some(data.as_str()))?;
     }
-    let mounted = root.open_plain(path, OFlags::PATH)?;
     let remount = flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
-    Ok(mount(NONE, &by_fd(&mounted), NONE, remount, NONE)?)
+    Ok(mount(NONE, at, NONE, remount, NONE)?)
 }
 
 /// Those that the v2 hierarchy has of its own, by a list of mounts (fstab(5)).
@@ -422,8 +440,9 @@ fn make_marks(root: &Root) -> io::Result<()> {
 
 /// The devices and links that every container has (runtime-spec, config-linux.md, "Default
 /// Devices"). /dev is a tmpfs of the container's own by now, unless somebody asked for another.
-fn make_devices(root: &Root) -> io::Result<()> {
-    let dev = root.open_plain(Path::new("/dev"), OFlags::PATH | OFlags::DIRECTORY)?;
+fn make_devices(root: &Root, nesting: &Nesting) -> io::Result<()> {
+    let (root, rest) = nesting.within(root, Path::new("/dev"))?;
+    let dev = root.open_plain(&rest, OFlags::PATH | OFlags::DIRECTORY)?;
     for (name, major, minor) in [
         ("null", 1, 3),
         ("zero", 1, 5),
@@ -461,8 +480,8 @@ fn make_device(
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     };
-    let (outer, folder) = nesting.within(root, &nesting.find_place(root, folder)?)?;
-    let folder = open_target(&outer, &folder, false)?;
+    let (outer, folder) = nesting.way_to(root, &nesting.find_place(root, folder)?)?;
+    let folder = outer.make_folder(&folder)?;
     let kind = match device.typ() {
         LinuxDeviceType::B => SFlag::S_IFBLK,
         _ => SFlag::S_IFCHR,
@@ -517,81 +536,9 @@ pub(super) fn switch_root(root: &Root) -> Result<(), String> {
 
 /// Shows an open terminal at /dev/console: the file that is open, whatever its name leads to by now
 /// (CVE-2025-52565).
-pub(super) fn show_console(root: &Root, terminal: &OwnedFd) -> io::Result<()> {
-    let target = open_target(root, Path::new("/dev/console"), true)?;
+pub(super) fn show_console(root: &Root, nesting: &Nesting, terminal: &OwnedFd) -> io::Result<()> {
+    let target = open_target(root, nesting, Path::new("/dev/console"), true)?;
     attach_mount(clone_opened(terminal.as_fd(), false)?.as_fd(), target.as_fd())
-}
-
-/// Hides and write-protects what the spec says, after everything that must still write has.
-pub(super) fn protect(root: &Root, plan: &Plan) -> Result<(), String> {
-    let Some(linux) = plan.spec.linux() else { return Ok(()) };
-    for path in linux.readonly_paths().iter().flatten() {
-        read_only(root, path).map_err(|error| format!("make {path} read-only: {error}"))?;
-    }
-    if let Some(paths) = linux.masked_paths().as_ref().filter(|paths| !paths.is_empty()) {
-        // Of the container's own, and certainly this device: the image or a volume may have put
-        // anything at its place (CVE-2025-31133).
-        let null = root.find_device("/dev/null", NULL).map_err(|error| error.to_string())?;
-        for path in paths {
-            mask(root, path, &null).map_err(|error| format!("hide {path}: {error}"))?;
-        }
-    }
-    if plan.spec.root().as_ref().is_some_and(|root| root.readonly().unwrap_or(false)) {
-        restrict_mount(root.as_fd(), MsFlags::MS_RDONLY, false)
-            .map_err(|error| format!("make the root read-only: {error}"))?;
-    }
-    Ok(())
-}
-
-/// What is to be hidden or write-protected; none when this kernel has no such file. That is only
-/// certain of what no link leads to.
-fn find(root: &Root, path: &str) -> io::Result<Option<OwnedFd>> {
-    match root.open_plain(Path::new(path), OFlags::PATH) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
-}
-
-fn read_only(root: &Root, path: &str) -> io::Result<()> {
-    let Some(target) = find(root, path)? else { return Ok(()) };
-    let tree = clone_opened(target.as_fd(), true)?;
-    attach_mount(tree.as_fd(), target.as_fd())?;
-    restrict_mount(tree.as_fd(), MsFlags::MS_RDONLY, true)
-}
-
-fn mask(root: &Root, path: &str, null: &OwnedFd) -> io::Result<()> {
-    find(root, path)?.map_or(Ok(()), |target| cover(&target, null))
-}
-
-/// Hides what a mount that is not there now would hide of a volume or a folder of the host's.
-pub(crate) fn hide(root: &Root, path: &Path) -> io::Result<()> {
-    let leads_nowhere = |error: &io::Error| {
-        matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP))
-    };
-    let target = match root.open(path, OFlags::PATH) {
-        Err(error) if leads_nowhere(&error) => return Ok(()),
-        target => target?,
-    };
-    let mount_of = |opened: &OwnedFd| {
-        let found = statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
-        found.map(|found| found.stx_mnt_id)
-    };
-    if mount_of(&target)? == mount_of(&root.open(Path::new("/"), OFlags::PATH)?)? {
-        return Ok(());
-    }
-    let flags = OFlags::PATH | OFlags::CLOEXEC;
-    cover(&target, &rustix::fs::open("/dev/null", flags, rustix::fs::Mode::empty())?)
-}
-
-fn cover(target: &OwnedFd, null: &OwnedFd) -> io::Result<()> {
-    if is_folder(target)? {
-        let (kind, size) = (Some("tmpfs"), Some("size=0k"));
-        return Ok(mount(kind, &by_fd(target), kind, MsFlags::MS_RDONLY, size)?);
-    }
-    let tree = clone_opened(null.as_fd(), false)?;
-    attach_mount(tree.as_fd(), target.as_fd())?;
-    // Else who owns the container could change the device's rights by this name.
-    restrict_mount(tree.as_fd(), MsFlags::MS_RDONLY, false)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{AtFlags, OFlags, StatxFlags, readlinkat, statx};
+use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, readlinkat, statx};
 use rustix::io::Errno;
 use shoal_files::excerpt::excerpt;
 use shoal_files::shared::is_hosts_own;
@@ -25,11 +25,13 @@ pub(crate) const MOST_LINKS: usize = 40;
 /// A mount, and a file in it.
 type Identity = (u64, (u32, u32), u64);
 
-/// What of the host's has been mounted below a root so far, and is not hidden.
+/// The folders that have been mounted below a root so far, and are not hidden.
 #[derive(Default)]
 pub(crate) struct Nesting {
     outers: Vec<Outer>,
-    /// All that is mounted, files and file systems of its own too: where it was asked for, and its place.
+    /// The targets that are yet to come.
+    later: Vec<PathBuf>,
+    /// All that is mounted, files too: where it was asked for, and its place.
     mounted: Vec<(PathBuf, PathBuf)>,
     /// What is mounted in one of them goes to the host as well.
     pub(super) has_shared: bool,
@@ -40,14 +42,8 @@ struct Outer {
     path: PathBuf,
     place: PathBuf,
     tree: OwnedFd,
-    /// On the host.
-    source: Option<PathBuf>,
-}
-
-impl Outer {
-    fn is_hosts_own(&self) -> bool {
-        self.source.as_deref().is_some_and(is_hosts_own)
-    }
+    /// No container or image has made its links: it is new, or the host's `/etc` or the like.
+    is_trusted: bool,
 }
 
 /// Where a mount goes.
@@ -58,12 +54,17 @@ pub(super) struct Place {
 }
 
 impl Nesting {
+    /// For mounts at these targets, in this order.
+    pub(crate) fn of(targets: impl Iterator<Item = PathBuf>) -> Self {
+        Self { later: targets.collect(), ..Self::default() }
+    }
+
     /// Where a mount goes. One at the same place is hidden from now on, as when both /run and /var/run are asked for.
     /// A file goes over a link of the image's that leads to nothing, as /etc/resolv.conf and /etc/localtime do in many images.
     ///
     /// # Errors
     /// Those of [`Self::find_place`]. The place is the root itself, where the command would not see what is mounted, and an
-    /// exec nothing but; links lead to what is the kernel's, where devices would be made in it; or it is around a mount that has come first, as their paths did not tell.
+    /// exec nothing but; links lead to what is the kernel's, where devices would be made in it; or it is around a mount that has come first, or in one that is to come, as their paths did not tell.
     pub(super) fn take_place(
         &mut self,
         root: &Root,
@@ -75,7 +76,7 @@ impl Nesting {
                 let (folder, name) = shoal_files::split(path);
                 let folder = self.find_place(root, folder)?;
                 // In a mount it may be meant to hide what the link leads to on the host, or did before a rename.
-                if self.around(&folder).is_some_and(|(outer, _)| !outer.is_hosts_own()) {
+                if self.around(&folder).is_some_and(|(outer, _)| !outer.is_trusted) {
                     return Err(error);
                 }
                 (folder.join(name), true)
@@ -96,6 +97,24 @@ impl Nesting {
                 "by the image's links it would hide what is mounted at {}; write both targets without links",
                 hidden.display()
             )));
+        }
+        if let Some(own) = self.later.iter().position(|target| target == path) {
+            self.later.remove(own);
+        }
+        // Now, before its place is made in what that one is to cover.
+        if place != path && self.around(&place).is_some() {
+            let hides = |later: &&PathBuf| {
+                !path.starts_with(later)
+                    && self
+                        .find_place(root, later)
+                        .is_ok_and(|cover| below(&cover, &place).is_some())
+            };
+            if let Some(cover) = self.later.iter().find(hides) {
+                return Err(io::Error::other(format!(
+                    "by the image's links the mount at {} would hide it; write both targets without links",
+                    cover.display()
+                )));
+            }
         }
         self.outers.retain(|outer| !outer.place.starts_with(&place));
         self.mounted.retain(|(_, other)| !other.starts_with(&place));
@@ -137,6 +156,19 @@ impl Nesting {
         }
     }
 
+    /// The same for what is to be made: by no link, and from the root into no mount, which may have been moved there.
+    pub(super) fn way_to(&self, root: &Root, place: &Path) -> io::Result<(Root, PathBuf)> {
+        let (outer, rest) = self.within(root, place)?;
+        let mut refused = ResolveFlags::NO_SYMLINKS;
+        refused.set(ResolveFlags::NO_XDEV, self.around(place).is_none());
+        Ok((outer.refusing(refused), rest))
+    }
+
+    /// Whether a place is of a mount, and not of the root's own.
+    pub(super) fn is_mounted(&self, place: &Path) -> bool {
+        self.mounted.iter().any(|(_, mount)| place.starts_with(mount))
+    }
+
     fn around<'p>(&self, place: &'p Path) -> Option<(&Outer, &'p Path)> {
         let mut innermost_first = self.outers.iter().rev();
         innermost_first.find_map(|outer| Some((outer, place.strip_prefix(&outer.place).ok()?)))
@@ -151,10 +183,15 @@ impl Nesting {
         tree: &OwnedFd,
     ) -> io::Result<()> {
         // That of an image is its name, which may be `dev`.
-        let source = source.filter(|source| source.is_absolute()).map(Path::to_owned);
+        let is_trusted = source.is_some_and(|source| source.is_absolute() && is_hosts_own(source));
         let path = path.to_owned();
-        self.outers.push(Outer { path, place, tree: tree.try_clone()?, source });
+        self.outers.push(Outer { path, place, tree: tree.try_clone()?, is_trusted });
         Ok(())
+    }
+
+    /// The same of a new file system.
+    pub(super) fn add_own(&mut self, path: &Path, place: PathBuf, tree: OwnedFd) {
+        self.outers.push(Outer { path: path.to_owned(), place, tree, is_trusted: true });
     }
 }
 
@@ -192,7 +229,7 @@ impl Walk<'_> {
             return Err(Errno::LOOP.into());
         }
         let outer = self.nesting.around(&self.here).map(|(outer, _)| outer);
-        match outer.filter(|outer| !outer.is_hosts_own()) {
+        match outer.filter(|outer| !outer.is_trusted) {
             Some(_) if self.image_has(name, target)? => {}
             Some(outer) => self.bounds.push(outer),
             None if is_kernels(self.asked) => return Err(linked_by_the_image()),
