@@ -2,15 +2,17 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Weak};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::Inner;
 use super::layout::{Layout, names};
 use crate::error::ImageError;
 use crate::remove::remove_tree;
 
+/// Between tries at what could not be deleted.
+const AGAIN: Duration = Duration::from_secs(60);
 /// Numbers that make names in the trash unique within a run.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
@@ -86,16 +88,28 @@ impl Janitor {
 }
 
 fn work(queue: &Receiver<Job>, is_asked: &AtomicBool) {
-    for job in queue {
+    // Another container may write to a layer still, by a descriptor that it was sent.
+    let mut left: Vec<PathBuf> = Vec::new();
+    let mut again = Instant::now();
+    loop {
+        let job = match left.is_empty() {
+            true => queue.recv().map_err(RecvTimeoutError::from),
+            false => queue.recv_timeout(again.saturating_duration_since(Instant::now())),
+        };
+        if matches!(job, Err(RecvTimeoutError::Timeout) | Ok(Job::Tell(_))) {
+            left.retain(|path| delete(path).is_err());
+            again = Instant::now() + AGAIN;
+        }
+        let job = match job {
+            Ok(job) => job,
+            Err(RecvTimeoutError::Timeout) => continue,
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
         match job {
             Job::Delete(path) => {
-                let deleted = match path.symlink_metadata() {
-                    Ok(metadata) if metadata.is_dir() => remove_tree(&path),
-                    Ok(_) => std::fs::remove_file(&path),
-                    Err(error) => Err(error),
-                };
-                if let Err(error) = deleted {
-                    tracing::warn!(path = %path.display(), %error, "can't delete from the trash");
+                if let Err(error) = delete(&path) {
+                    tracing::warn!(path = %path.display(), %error, "can't delete from the trash yet");
+                    left.push(path);
                 }
             }
             Job::Collect(store) => {
@@ -107,5 +121,38 @@ fn work(queue: &Receiver<Job>, is_asked: &AtomicBool) {
             }
             Job::Tell(done) => drop(done.send(())),
         }
+    }
+}
+
+fn delete(path: &Path) -> std::io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(metadata) if metadata.is_dir() => remove_tree(path),
+        Ok(_) => std::fs::remove_file(path),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn what_could_not_be_deleted_is_tried_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let (jobs, queue) = channel();
+        let janitor = Janitor { trash: dir.path().into(), jobs, collects: Arc::default() };
+        std::thread::spawn(move || work(&queue, &AtomicBool::default()));
+        let (folder, layer) = (dir.path().join("folder"), dir.path().join("folder/layer"));
+        // It can't be reached while that is a file.
+        fs::write(&folder, "").unwrap();
+        janitor.send(Job::Delete(layer.clone()));
+        janitor.finish();
+        fs::remove_file(&folder).unwrap();
+        fs::create_dir_all(&layer).unwrap();
+        janitor.finish();
+        assert!(!layer.exists());
     }
 }

@@ -87,8 +87,12 @@ type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 impl Server {
     pub(crate) async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
+        // The port stays this process's: else another test's server could answer for one that is away.
+        let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+        reserved.set_reuseaddr(true).unwrap();
+        reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = Box::leak(Box::new(reserved)).local_addr().unwrap();
+        let listener = TcpListener::bind(address).await.unwrap();
         let state = Arc::new(Mutex::new(State::default()));
         let gate = Arc::new(tokio::sync::watch::channel(false).0);
         let (shared, opened) = (Arc::clone(&state), gate.subscribe());
