@@ -295,12 +295,14 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<f
         mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), none).map_err(say)?;
     }
     let root = mount_root(at, &files.rootfs, at, files.users.zip(handle))?;
-    let targets = files.mounts.iter().map(Mount::destination).chain(&files.covered);
+    let targets = files.mounts.iter().map(Mount::destination);
     let mut nesting = Nesting::of(targets.cloned());
     for mount in &files.mounts {
         match bind(&root, &mut nesting, mount, handle) {
-            // Its place is missing in a folder that can only be read, where none is made.
-            Err(error) if error.raw_os_error() == Some(libc::EROFS) || NotMade::is(&error) => {}
+            // Its place is missing in a folder that can only be read, or in a tmpfs, where none is made.
+            Err(error)
+                if matches!(error.raw_os_error(), Some(libc::EROFS | libc::EXDEV))
+                    || NotMade::is(&error) => {}
             bound => bound
                 .map_err(|error| format!("mount {}: {error}", mount.destination().display()))?,
         }

@@ -4,10 +4,13 @@ use std::cell::RefCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::fs::{RenameFlags, renameat_with};
 use serde_json::Value;
-use shoal_tests::{Agent, Output, Registry, busybox_root, for_containers, skip, turn};
+use shoal_tests::{Agent, Output, Registry, busybox_root, for_containers, skip, turn, until};
 
 /// Set where defences were taken away: there the attacks that it names, or `all`, must come through.
 const WEAKENED: &str = "SHOAL_WEAKENED";
@@ -132,6 +135,39 @@ impl Lab {
             }
         }
         None
+    }
+
+    /// Another container that was sent the root of one keeps that run's overlay, and renames by it while the next is set up:
+    /// the kernel then moves a folder with what is mounted on it. Runs the `first` script once and the other again and again
+    /// while two names are swapped so, until `judge` finds something in its output.
+    pub(crate) fn while_moved(
+        &self,
+        options: &[&str],
+        image: &str,
+        (first, later): (&str, &str),
+        [one, other]: [&str; 2],
+        judge: impl Fn(&str) -> Option<String>,
+    ) -> Option<String> {
+        let script = format!("[ -e /ran ] || {{ {first}; touch /ran; exec sleep 1000; }}; {later}");
+        self.agent.must(
+            &[&["run", "-d", "--name", "giver"], options, &[image, "sh", "-c", &script]].concat(),
+        );
+        let pid = self.agent.must(&["inspect", "-f", "{{.State.Pid}}", "giver"]);
+        let root = Path::new("/proc").join(pid.trim()).join("root");
+        until("it has run", || root.join("ran").exists(), |has| *has);
+        let kept = fs::File::open(root).unwrap();
+        self.agent.must(&["stop", "-t", "0", "giver"]);
+        thread::scope(|scope| {
+            let (_going_on, over) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while over.recv_timeout(Duration::from_micros(200))
+                    == Err(RecvTimeoutError::Timeout)
+                {
+                    let _ = renameat_with(&kept, one, &kept, other, RenameFlags::EXCHANGE);
+                }
+            });
+            (0..self.starts() * 2).find_map(|_| judge(&self.ctl(&["start", "-a", "giver"]).stdout))
+        })
     }
 
     /// Notes what an attack has got: nothing, when it was held off.

@@ -4,13 +4,8 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::Duration;
 
-use rustix::fs::{RenameFlags, renameat_with};
 use serde_json::json;
-use shoal_tests::until;
 
 use crate::lab::Lab;
 
@@ -70,8 +65,7 @@ fn proc_is_not_reached_by_links() {
     lab.judge();
 }
 
-/// Another container that was sent the root of one keeps that run's overlay, and renames by it while the next is set up. The
-/// kernel then moves a folder, with what is mounted on it, to where it is next looked for: the working directory.
+/// It goes to where it is next looked for: the working directory.
 #[test]
 fn proc_is_covered_wherever_it_is_moved() {
     let Some(lab) = Lab::open() else { return };
@@ -79,23 +73,7 @@ fn proc_is_covered_wherever_it_is_moved() {
         // A folder of an image's can't be renamed.
         let _ = fs::remove_dir(root.join("proc"));
     });
-    let script = format!("[ -e /ran ] || {{ touch /ran; exec sleep 1000; }}; {LOOK}");
-    lab.agent.must(&["run", "-d", "--name", "giver", &image, "sh", "-c", &script]);
-    let pid = lab.agent.must(&["inspect", "-f", "{{.State.Pid}}", "giver"]);
-    let root = Path::new("/proc").join(pid.trim()).join("root");
-    until("it has run", || root.join("ran").exists(), |has| *has);
-    let kept = fs::File::open(root).unwrap();
-    lab.agent.must(&["stop", "-t", "0", "giver"]);
-    let got = thread::scope(|scope| {
-        let look = |_| open(&lab.ctl(&["start", "-a", "giver"]).stdout);
-        let (_going_on, over) = mpsc::channel::<()>();
-        scope.spawn(move || {
-            while over.recv_timeout(Duration::from_micros(200)) == Err(RecvTimeoutError::Timeout) {
-                let _ = renameat_with(&kept, "proc", &kept, "x", RenameFlags::EXCHANGE);
-            }
-        });
-        (0..lab.starts() * 2).find_map(look)
-    });
+    let got = lab.while_moved(&[], &image, ("true", LOOK), ["proc", "x"], open);
     lab.tried("/proc moved by the overlay of an earlier run", got);
     lab.judge();
 }

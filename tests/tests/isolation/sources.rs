@@ -260,6 +260,54 @@ fn no_image_has_a_folder_made_in_what_is_to_be_covered() {
         assert!(refused.stderr.contains("/src/.git would hide it"), "{refused:?}");
         assert!(!share.join(".git/index.lock").exists());
     }
+    // Where a volume first hides the way to the cover.
+    let config = json!({"Volumes": {"/y": {}, "/a/index.lock": {}}});
+    let image = lab.image("hiding", config, |root| {
+        ["real", "z"].iter().for_each(|folder| fs::create_dir(root.join(folder)).unwrap());
+        for (link, target) in
+            [("z/l", "/real"), ("src", "/z/l"), ("y", "/no/../z"), ("a", "/real/.git")]
+        {
+            symlink(target, root.join(link)).unwrap();
+        }
+    });
+    let mounts = ["-v", &format!("{text}:/src"), "--tmpfs", "/src/.git"];
+    assert_ne!(lab.ctl(&[&["run", "--rm"][..], &mounts, &[&image, "true"]].concat()).code, 0);
+    assert!(!share.join(".git/index.lock").exists());
+}
+
+/// The image's volume comes to the folder's place when that has been moved away, and would get the cover.
+#[test]
+fn a_folder_that_is_moved_keeps_its_cover_or_is_hidden() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = share(&lab, &[".git"]);
+    let image = lab.image("moving", json!({"Volumes": {"/a/src": {}}}), |_| {});
+    let mounts = ["-v", &format!("{text}:/src"), "-v", &format!("{text}/.git:/src/.git:ro")];
+    let scripts = ("mkdir /x; mv /a /b; ln -s /x/.. /a", "touch /x/.git/marker /src/.git/marker");
+    let written = |_: &str| share.join(".git/marker").exists().then(String::new);
+    assert_eq!(lab.while_moved(&mounts, &image, scripts, ["src", "x"], written), None);
+}
+
+#[test]
+fn files_are_copied_from_an_ended_container_whose_tmpfs_the_images_links_lead_to() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let image = lab.image("debian", json!({}), |root| {
+        ["run/shm", "var", "dev"]
+            .iter()
+            .for_each(|one| fs::create_dir_all(root.join(one)).unwrap());
+        symlink("/run", root.join("var/run")).unwrap();
+        symlink("/run/shm", root.join("dev/shm")).unwrap();
+    });
+    for mounts in [
+        "--tmpfs /run -v /var/run/app -v /var/run/app/sub",
+        "-v /var --tmpfs /var/run -v /var/run/x",
+        "--tmpfs /dev/shm",
+    ] {
+        let mounts: Vec<&str> = mounts.split(' ').collect();
+        lab.agent
+            .must(&[&["run", "--name", "ended"][..], &mounts, &[&image, "touch", "/out"]].concat());
+        lab.agent.must(&["cp", "ended:/out", "-"]);
+        lab.agent.must(&["rm", "-v", "ended"]);
+    }
 }
 
 #[test]

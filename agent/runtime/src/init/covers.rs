@@ -9,7 +9,7 @@ use nix::mount::{MsFlags, mount};
 use rustix::fs::OFlags;
 
 use super::mounts::{by_fd, is_folder};
-use super::nesting::Nesting;
+use super::nesting::{Nesting, is_kernels};
 use crate::plan::Plan;
 use crate::root::{NULL, Root};
 use crate::sys::{attach_mount, clone_opened, restrict_mount};
@@ -57,6 +57,10 @@ fn read_only(target: &OwnedFd) -> io::Result<()> {
 
 /// Hides what a mount that is not there now would hide of a volume or a folder of the host's.
 pub(crate) fn hide(root: &Root, nesting: &Nesting, path: &Path) -> io::Result<()> {
+    // In a run that is in a file system of the container's own, whatever links the image has there.
+    if is_kernels(path) && !nesting.is_mounted(path) {
+        return Ok(());
+    }
     let leads_nowhere = |error: &io::Error| {
         error.kind() == io::ErrorKind::NotFound
             || matches!(error.raw_os_error(), Some(libc::ENOTDIR | libc::ELOOP))

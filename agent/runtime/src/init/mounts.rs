@@ -297,6 +297,9 @@ fn mount_new(
     }
     let (target, place) = place(root, nesting, entry.destination(), false)?;
     check_target(entry.destination(), &target, kind == "proc")?;
+    if !is_folder(&target)? {
+        return Err(Errno::ENOTDIR.into());
+    }
     let data = (!data.is_empty()).then(|| data.join(","));
     let source = entry.source().as_deref().unwrap_or(Path::new(kind));
     match kind {
@@ -342,14 +345,14 @@ fn place(
     path: &Path,
     is_file: bool,
 ) -> io::Result<(OwnedFd, PathBuf)> {
-    let Place { path: place, is_link } = nesting.take_place(root, path, is_file)?;
-    let target = match is_link {
+    let open = |nesting: &Nesting, place: &Place| match place.is_link {
         true => {
-            let (outer, rest) = nesting.within(root, &place)?;
-            outer.open_plain(&rest, OFlags::PATH | OFlags::NOFOLLOW)?
+            let (outer, rest) = nesting.within(root, &place.path)?;
+            outer.open_plain(&rest, OFlags::PATH | OFlags::NOFOLLOW)
         }
-        false => open_target(root, nesting, &place, is_file)?,
+        false => open_target(root, nesting, &place.path, is_file),
     };
+    let (target, place) = nesting.take_place(root, path, is_file, open)?;
     if nesting.has_shared {
         propagation::check_place(target.as_fd())?;
     }

@@ -59,18 +59,38 @@ impl Nesting {
         Self { later: targets.collect(), ..Self::default() }
     }
 
-    /// Where a mount goes. One at the same place is hidden from now on, as when both /run and /var/run are asked for.
-    /// A file goes over a link of the image's that leads to nothing, as /etc/resolv.conf and /etc/localtime do in many images.
+    /// Where a mount goes, and what `open` makes of that: the target. One at the same place is hidden from then on, as when
+    /// both /run and /var/run are asked for.
     ///
     /// # Errors
-    /// Those of [`Self::find_place`]. The place is the root itself, where the command would not see what is mounted, and an
-    /// exec nothing but; links lead to what is the kernel's, where devices would be made in it; or it is around a mount that has come first, or in one that is to come, as their paths did not tell.
+    /// Those of [`Self::place_of`], [`Self::check_around`] and `open`.
     pub(super) fn take_place(
         &mut self,
         root: &Root,
         path: &Path,
         is_file: bool,
-    ) -> io::Result<Place> {
+        open: impl FnOnce(&Self, &Place) -> io::Result<OwnedFd>,
+    ) -> io::Result<(OwnedFd, PathBuf)> {
+        let place = self.place_of(root, path, is_file)?;
+        if let Some(own) = self.later.iter().position(|target| target == path) {
+            self.later.remove(own);
+        }
+        self.check_around(root, path, &place.path)?;
+        // While the one before is known: it is hidden only by what goes on its own descriptor, wherever that is by now.
+        let target = open(self, &place)?;
+        let place = place.path;
+        self.outers.retain(|outer| !outer.place.starts_with(&place));
+        self.mounted.retain(|(_, other)| !other.starts_with(&place));
+        self.mounted.push((path.to_owned(), place.clone()));
+        Ok((target, place))
+    }
+
+    /// A file goes over a link of the image's that leads to nothing, as /etc/resolv.conf and /etc/localtime do in many.
+    ///
+    /// # Errors
+    /// Those of [`Self::find_place`]. The place is the root itself, where the command would not see what is mounted, and an
+    /// exec nothing but; or links lead to what is the kernel's.
+    fn place_of(&self, root: &Root, path: &Path, is_file: bool) -> io::Result<Place> {
         let (place, is_link) = match self.find_place(root, path) {
             Err(error) if is_file && error.kind() == io::ErrorKind::NotFound => {
                 let (folder, name) = shoal_files::split(path);
@@ -86,40 +106,40 @@ impl Nesting {
         if place.parent().is_none() {
             return Err(io::Error::other("by the image's links that is the root itself"));
         }
-        // Debian's /run/shm leads there.
-        if is_kernels(&place) && !is_kernels(path) && !place.starts_with("/dev/shm") {
+        // Debian's /run/shm leads to that one.
+        if is_kernels(&place) && place != path && !place.starts_with("/dev/shm") {
             let place = excerpt(&place.to_string_lossy());
             return Err(io::Error::other(format!("by the image's links that is {place}")));
         }
-        let mut within = self.mounted.iter().filter(|(_, other)| below(&place, other).is_some());
+        Ok(Place { path: place, is_link })
+    }
+
+    /// Refuses a place around a mount that has come first, or in one that is to come, as their paths did not tell. It would be
+    /// made in what that one is to cover.
+    fn check_around(&self, root: &Root, path: &Path, place: &Path) -> io::Result<()> {
+        let refusal = |what: String| {
+            Err(io::Error::other(format!(
+                "by the image's links {what}; write both targets without links"
+            )))
+        };
+        let mut within = self.mounted.iter().filter(|(_, other)| below(place, other).is_some());
         if let Some((hidden, _)) = within.find(|(asked, _)| !asked.starts_with(path)) {
-            return Err(io::Error::other(format!(
-                "by the image's links it would hide what is mounted at {}; write both targets without links",
-                hidden.display()
-            )));
+            return refusal(format!("it would hide what is mounted at {}", hidden.display()));
         }
-        if let Some(own) = self.later.iter().position(|target| target == path) {
-            self.later.remove(own);
-        }
-        // Now, before its place is made in what that one is to cover.
-        if place != path && self.around(&place).is_some() {
-            let hides = |later: &&PathBuf| {
-                !path.starts_with(later)
-                    && self
-                        .find_place(root, later)
-                        .is_ok_and(|cover| below(&cover, &place).is_some())
-            };
-            if let Some(cover) = self.later.iter().find(hides) {
-                return Err(io::Error::other(format!(
-                    "by the image's links the mount at {} would hide it; write both targets without links",
-                    cover.display()
-                )));
+        let is_plain = |outer: &Outer| place == path && outer.place == outer.path;
+        let Some((outer, _)) = self.around(place).filter(|(outer, _)| !is_plain(outer)) else {
+            return Ok(());
+        };
+        for later in self.later.iter().filter(|later| !path.starts_with(later)) {
+            match self.find_place(root, later) {
+                Ok(cover) if below(&cover, place).is_some() => {
+                    return refusal(format!("the mount at {} would hide it", later.display()));
+                }
+                Err(error) if later.starts_with(&outer.path) => return Err(error),
+                Ok(_) | Err(_) => {}
             }
         }
-        self.outers.retain(|outer| !outer.place.starts_with(&place));
-        self.mounted.retain(|(_, other)| !other.starts_with(&place));
-        self.mounted.push((path.to_owned(), place.clone()));
-        Ok(Place { path: place, is_link })
+        Ok(())
     }
 
     /// What a path means now.
