@@ -4,6 +4,7 @@ mod pci;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use oci_spec::OciSpecError;
@@ -190,6 +191,9 @@ pub enum SpecError {
     /// The library refused.
     #[error(transparent)]
     Oci(#[from] OciSpecError),
+    /// A shorter list would leave some of it open.
+    #[error("can't list what is to be covered of the host's /proc and /sys: {0}")]
+    Covers(#[source] io::Error),
 }
 
 /// The spec of a container with Docker's defaults.
@@ -226,8 +230,8 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
     let open = options.privileged || options.unconfined_paths;
     let devices = options.devices.iter().map(device).collect::<Result<Vec<_>, _>>()?;
     let linux = LinuxBuilder::default()
-        .masked_paths(if open { Vec::new() } else { masked() })
-        .readonly_paths(if open { Vec::new() } else { read_only() })
+        .masked_paths(if open { Vec::new() } else { masked().map_err(SpecError::Covers)? })
+        .readonly_paths(if open { Vec::new() } else { read_only().map_err(SpecError::Covers)? })
         .sysctl(options.sysctls.clone().into_iter().collect::<HashMap<_, _>>())
         .devices(devices)
         .resources(resources(&options)?)
@@ -251,26 +255,36 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
 
 /// What is hidden on this host. Of each CPU that counts how often it was too hot, the counts: they
 /// tell what the others on the host do, as the interrupts' do (GHSA-6fw5-f8r9-fgfm).
-fn masked() -> Vec<String> {
-    let cpus = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
-    let counts = cpus.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
-    let mut counts: Vec<String> =
-        counts.filter_map(|path| path.to_str().map(str::to_owned)).collect();
-    counts.sort();
+fn masked() -> io::Result<Vec<String>> {
+    let cpus = entries(Path::new("/sys/devices/system/cpu"))?.into_iter();
+    let counts = cpus.map(|cpu| cpu.join("thermal_throttle")).filter(|path| path.exists());
+    let counts = counts.filter_map(|path| path.to_str().map(str::to_owned));
     let all = MASKED.into_iter().chain(ALSO_MASKED).map(str::to_owned);
-    all.chain(counts).chain(pci::insides()).collect()
+    Ok(all.chain(counts).chain(pci::insides()?).collect())
+}
+
+/// What is in a folder, in order; nothing where this host has no such folder.
+fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.sort();
+    Ok(paths)
 }
 
 /// What is write-protected on this host: all of procfs that is no process's. The kernel has each of those files once,
 /// for everybody, and whoever is root in a container could change its owner and rights through a mount that he may
 /// write to. AppArmor is no help: it goes by paths, which a descriptor from another container does not have.
-fn read_only() -> Vec<String> {
+fn read_only() -> io::Result<Vec<String>> {
     let mut paths = BTreeSet::from(READ_ONLY.map(str::to_owned));
     // Processes come last, and are not asked for: that may be thousands.
     let mut buffer = Vec::with_capacity(1 << 10);
-    let Ok(procfs) = Folder::at(Path::new("/proc")) else { return paths.into_iter().collect() };
+    let procfs = Folder::at(Path::new("/proc"))?;
     let mut entries = RawDir::new(&procfs, buffer.spare_capacity_mut());
-    while let Some(Ok(entry)) = entries.next() {
+    while let Some(entry) = entries.next() {
+        let entry = entry?;
         let name = entry.file_name().to_string_lossy();
         if name.starts_with(|first: char| first.is_ascii_digit()) {
             break;
@@ -281,7 +295,7 @@ fn read_only() -> Vec<String> {
             paths.insert(path);
         }
     }
-    paths.into_iter().collect()
+    Ok(paths.into_iter().collect())
 }
 
 fn device(device: &Device) -> Result<LinuxDevice, OciSpecError> {

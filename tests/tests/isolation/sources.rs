@@ -245,6 +245,13 @@ fn no_image_has_its_devices_made_in_a_folder_of_the_hosts() {
     let image = lab.image("devices", config, |root| symlink("/dev", root.join("data")).unwrap());
     let refused = lab.ctl(&["run", "--rm", "-v", &format!("{text}:/data"), &image, "true"]);
     assert!(refused.stderr.contains("by the image's links that is /dev"), "{refused:?}");
+    let image = lab.image("device", json!({"Volumes": {"/dev": {}}}), |root| {
+        fs::create_dir_all(root.join("dev")).unwrap();
+        symlink("/data", root.join("dev/net")).unwrap();
+    });
+    let run = ["run", "--rm", "--device", "/dev/zero:/dev/net/tun", "-v"];
+    let refused = lab.ctl(&[&run[..], &[&format!("{text}:/data"), &image, "true"]].concat());
+    assert!(refused.stderr.contains("leads out"), "{refused:?}");
     assert_eq!(fs::read_dir(share).unwrap().count(), 0);
 }
 

@@ -259,7 +259,9 @@ fn attach(
     }
     attach_mount(tree.as_fd(), target.as_fd())?;
     if is_folder {
-        nesting.add(entry.source().as_deref(), entry.destination(), place, tree)?;
+        // What may be mapped is a volume, and no folder of the host's.
+        let has_mounts = options.flags.contains(MsFlags::MS_REC) && !options.map_owners;
+        nesting.add(entry.source().as_deref(), entry.destination(), place, tree, has_mounts)?;
     }
     let propagation = options.propagation.unwrap_or(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
     mount(NONE, &by_fd(tree), NONE, propagation, NONE)?;

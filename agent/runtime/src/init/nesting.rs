@@ -44,6 +44,8 @@ struct Outer {
     tree: OwnedFd,
     /// No container or image has made its links: it is new, or the host's `/etc` or the like.
     is_trusted: bool,
+    /// Mounts of the host's may have come with it.
+    has_mounts: bool,
 }
 
 /// Where a mount goes.
@@ -176,11 +178,14 @@ impl Nesting {
         }
     }
 
-    /// The same for what is to be made: by no link, and from the root into no mount, which may have been moved there.
+    /// The same for what is to be made: by no link, and into no mount, which may have been moved there; unless that may be the host's.
     pub(super) fn way_to(&self, root: &Root, place: &Path) -> io::Result<(Root, PathBuf)> {
         let (outer, rest) = self.within(root, place)?;
         let mut refused = ResolveFlags::NO_SYMLINKS;
-        refused.set(ResolveFlags::NO_XDEV, self.around(place).is_none());
+        refused.set(
+            ResolveFlags::NO_XDEV,
+            !self.around(place).is_some_and(|(outer, _)| outer.has_mounts),
+        );
         Ok((outer.refusing(refused), rest))
     }
 
@@ -201,17 +206,24 @@ impl Nesting {
         path: &Path,
         place: PathBuf,
         tree: &OwnedFd,
+        has_mounts: bool,
     ) -> io::Result<()> {
         // That of an image is its name, which may be `dev`.
         let is_trusted = source.is_some_and(|source| source.is_absolute() && is_hosts_own(source));
         let path = path.to_owned();
-        self.outers.push(Outer { path, place, tree: tree.try_clone()?, is_trusted });
+        self.outers.push(Outer { path, place, tree: tree.try_clone()?, is_trusted, has_mounts });
         Ok(())
     }
 
     /// The same of a new file system.
     pub(super) fn add_own(&mut self, path: &Path, place: PathBuf, tree: OwnedFd) {
-        self.outers.push(Outer { path: path.to_owned(), place, tree, is_trusted: true });
+        self.outers.push(Outer {
+            path: path.to_owned(),
+            place,
+            tree,
+            is_trusted: true,
+            has_mounts: false,
+        });
     }
 }
 
@@ -250,7 +262,7 @@ impl Walk<'_> {
         }
         let outer = self.nesting.around(&self.here).map(|(outer, _)| outer);
         match outer.filter(|outer| !outer.is_trusted) {
-            Some(_) if self.image_has(name, target)? => {}
+            Some(_) if !is_kernels(self.asked) && self.image_has(name, target)? => {}
             Some(outer) => self.bounds.push(outer),
             None if is_kernels(self.asked) => return Err(linked_by_the_image()),
             None => {}

@@ -1,38 +1,34 @@
 //! The files of sysfs that are the memory and the ports of the host's PCI devices, its screen among them. The kernel gives them to
 //! whoever is root, without any capability, and by a read-only mount too (Documentation/PCI/sysfs-pci.rst).
 
-use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use super::entries;
+
 /// All of them, by paths without links. Looked for again when the host has other devices.
-pub(super) fn insides() -> Vec<String> {
+pub(super) fn insides() -> io::Result<Vec<String>> {
     static KNOWN: Mutex<(Vec<PathBuf>, Vec<String>)> = Mutex::new((Vec::new(), Vec::new()));
-    let devices = entries(Path::new("/sys/bus/pci/devices"));
+    let devices = entries(Path::new("/sys/bus/pci/devices"))?;
     let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
     if known.0 != devices {
-        let files = devices.iter().flat_map(|device| insides_of(device)).collect();
-        *known = (devices, files);
+        let files =
+            devices.iter().map(|device| insides_of(device)).collect::<io::Result<Vec<_>>>()?;
+        *known = (devices, files.concat());
     }
-    known.1.clone()
+    Ok(known.1.clone())
 }
 
-fn insides_of(device: &Path) -> Vec<String> {
+fn insides_of(device: &Path) -> io::Result<Vec<String>> {
     let is_inside = |file: &PathBuf| {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         // `resource0`, `resource0_wc`; not the list that `resource` is, nor `resource0_resize`.
         let number = name.strip_prefix("resource").map(|rest| rest.trim_end_matches("_wc"));
         matches!(name, "rom" | "vpd") || number.is_some_and(|number| number.parse::<u8>().is_ok())
     };
-    let files = entries(&device.canonicalize().unwrap_or_default()).into_iter().filter(is_inside);
-    files.filter_map(|file| file.into_os_string().into_string().ok()).collect()
-}
-
-fn entries(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
-    paths.sort();
-    paths
+    let files = entries(&device.canonicalize().unwrap_or_default())?.into_iter().filter(is_inside);
+    Ok(files.filter_map(|file| file.into_os_string().into_string().ok()).collect())
 }
 
 #[cfg(test)]
@@ -43,9 +39,9 @@ mod tests {
     fn what_only_tells_of_a_device_stays() {
         let device = tempfile::tempdir().unwrap();
         for name in ["resource", "resource0", "resource0_resize", "resource2_wc", "rom", "vendor"] {
-            fs::write(device.path().join(name), "").unwrap();
+            std::fs::write(device.path().join(name), "").unwrap();
         }
-        let found = insides_of(device.path());
+        let found = insides_of(device.path()).unwrap();
         let names: Vec<_> = found.iter().filter_map(|path| path.rsplit('/').next()).collect();
         assert_eq!(names, ["resource0", "resource2_wc", "rom"]);
     }
