@@ -30,7 +30,8 @@ pub(super) fn tidy<'a>(
     let (top, root) = (Folder::at(upper)?, image.root()?);
     for target in targets {
         let target = Path::new(target.trim_start_matches('/'));
-        let place = match root.resolve(target, image, true) {
+        // Nothing is made where a link says.
+        let place = match root.resolve(target, image, false) {
             Ok(place) => place,
             // The command has changed what was there: it is its own.
             Err(_) => continue,
@@ -203,6 +204,18 @@ mod tests {
             fs::read_dir(&upper).unwrap().map(|one| one.unwrap().file_name()).collect();
         assert_eq!(left, ["kept"]);
         assert!(!tidy(&upper, &tree, targets).unwrap());
+    }
+
+    #[test]
+    fn what_is_made_where_a_mounts_link_leads_is_the_commands() {
+        let dir = tempfile::tempdir().unwrap();
+        let (image, upper) = (dir.path().join("image"), dir.path().join("upper"));
+        fs::create_dir_all(image.join("etc")).unwrap();
+        symlink("../run/resolve/stub", image.join("etc/resolv.conf")).unwrap();
+        fs::create_dir_all(upper.join("run/resolve")).unwrap();
+        fs::write(upper.join("run/resolve/stub"), "").unwrap();
+        assert!(tidy(&upper, &Tree::of_layers(&[image]).unwrap(), ["etc/resolv.conf"]).unwrap());
+        assert!(upper.join("run/resolve/stub").exists());
     }
 
     #[test]

@@ -113,13 +113,15 @@ impl Zones {
                     let links = container.links.iter();
                     let links = links.map(|(own, name)| (own.to_lowercase(), name.to_lowercase()));
                     client.links = links.collect();
-                    let mut networks = container.attachments.iter().filter_map(|one| {
+                    let networks = container.attachments.iter().filter_map(|one| {
                         desired.networks.iter().find(|network| network.id == one.network)
                     });
                     client.has_way_out |= networks.clone().any(|network| !network.internal);
                     if !client.has_way_out {
                         let is_inside = |server: &IpAddr| match server {
-                            IpAddr::V4(server) => networks.any(|one| one.subnet.contains(server)),
+                            IpAddr::V4(server) => {
+                                networks.clone().any(|one| one.subnet.contains(server))
+                            }
                             IpAddr::V6(_) => false,
                         };
                         client.resolvers.retain(is_inside);

@@ -632,6 +632,15 @@ fn a_host_name_on_a_stacks_own_network_goes_before_another_stacks_service() {
 }
 
 #[test]
+fn all_resolvers_on_an_internal_network_are_asked_and_no_other() {
+    let dns = [[192, 0, 2, 1], [10, 9, 0, 7], [10, 9, 0, 8]].map(std::net::IpAddr::from).to_vec();
+    let client = Container { dns: dns.clone(), ..container("a", &[], &[("inner", [10, 9, 0, 1])]) };
+    let networks = vec![Network { internal: true, ..network("inner", 9) }];
+    let zones = Zones::of(&Desired { networks, containers: vec![client], ..Desired::default() });
+    assert_eq!(zones.resolvers([10, 9, 0, 1].into()), &dns[1..]);
+}
+
+#[test]
 fn a_stack_finds_its_own_services_first_on_a_network_that_others_share() {
     let ask = |zones: &Zones, client: u8, name: &str| {
         let client = Ipv4Addr::new(10, 9, 0, client).into();
