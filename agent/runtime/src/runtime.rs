@@ -282,9 +282,14 @@ impl Runtime {
     /// end, and is killed too.
     ///
     /// # Errors
-    /// A process that can't be killed.
+    /// There is no such container, or a process can't be killed.
     pub fn kill_all(&self, id: &str) -> Result<(), RuntimeError> {
         self.check_exists(id)?;
+        self.kill_processes(id)
+    }
+
+    /// Who waits for the container's end may have removed it before this is through: that is no failure.
+    fn kill_processes(&self, id: &str) -> Result<(), RuntimeError> {
         // Both at once: one in the group may be what the shim waits for, or keep the group's folder locked.
         thread::scope(|scope| {
             let first = thread::Builder::new().spawn_scoped(scope, || self.kill_first(id));
@@ -311,7 +316,7 @@ impl Runtime {
         let number = [libc::SIGKILL as u8];
         match self.request_within(id, Request::Signal, &number, Some(KILL_PATIENCE)) {
             Err(RuntimeError::Shim { source, .. }) if is_late(&source) => self.end_shim(id),
-            Ok(_) | Err(RuntimeError::Shim { .. }) => {}
+            Ok(_) | Err(RuntimeError::Shim { .. } | RuntimeError::Missing(_)) => {}
             Err(error) => return Err(error),
         }
         Ok(())
@@ -377,9 +382,12 @@ impl Runtime {
     /// What has become of one whose shim has not answered. None when the shim is there still: a connection
     /// that was cut, or could not be made, says nothing of the container.
     fn fate(&self, id: &str) -> Option<ContainerState> {
-        let record = fs::read_to_string(ExitStatus::path(&self.dir(id))).ok();
-        if let Some(exit) = record.and_then(|text| ExitStatus::decode(&text)) {
-            return Some(ContainerState::Exited(exit));
+        let recorded = || {
+            let record = fs::read_to_string(ExitStatus::path(&self.dir(id))).ok()?;
+            ExitStatus::decode(&record).map(ContainerState::Exited)
+        };
+        if let Some(state) = recorded() {
+            return Some(state);
         }
         match protocol::connect(&self.dir(id)).map_err(|error| error.kind()) {
             // Nobody listens any more.
@@ -393,7 +401,8 @@ impl Runtime {
         if let Err(error) = self.group(id).kill() {
             tracing::warn!(container.id = id, %error, "can't kill what a lost shim has left");
         }
-        Some(ContainerState::Dead)
+        // The shim may have ended in order since the first look.
+        recorded().or(Some(ContainerState::Dead))
     }
 
     /// Waits until the container has ended; none when there is no record of how.
@@ -454,7 +463,7 @@ impl Runtime {
             }
             other => other?,
         }
-        self.kill_all(id)?;
+        self.kill_processes(id)?;
         self.wait_for_shim(id);
         self.remove_traces(id)
     }

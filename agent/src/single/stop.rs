@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use shoal_proto::v1::{ContainerRecord, ContainerStatus};
+use shoal_runtime::RuntimeError;
 use tokio::task::JoinSet;
 
 use super::run::Ending;
@@ -102,12 +103,16 @@ impl Singles {
             container::kill(self.node(), &single.id, ended).await;
             return Ok(());
         }
-        let sent = container::send_signal(self.node(), &single.id, number);
-        sent.await.map_err(|error| SingleError::Failed(error.to_string()))?;
+        // Both before the signal: its end, and its next run, may come before the answer does.
+        let run = single.run();
         self.note(single, "kill", &[("signal", number.to_string())]);
+        match container::send_signal(self.node(), &single.id, number).await {
+            // It has just ended by itself.
+            Ok(()) | Err(RuntimeError::Missing(_)) => {}
+            Err(error) => return Err(SingleError::Failed(error.to_string())),
+        }
         if number == Signal::SIGKILL as i32 {
             // As Docker does: whoever starts it next would find that it runs.
-            let run = single.run();
             let is_over = |_: &_| !single.is_up() || !Arc::ptr_eq(&run, &single.run());
             let killed =
                 container::killed(self.node(), || async { drop(single.until(is_over).await) });

@@ -2,7 +2,7 @@
 //! container engine does.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -46,7 +46,9 @@ pub(crate) fn kill(paths: &[&Path]) -> io::Result<()> {
     let having = |name: &str| paths.iter().map(|path| path.join(name)).find(|file| file.exists());
     let freezer = having("freezer.state");
     let killed = match having("cgroup.kill") {
-        Some(file) => fs::write(file, "1"),
+        Some(file) => fine_without(
+            fs::File::options().write(true).open(file).and_then(|mut file| file.write_all(b"1")),
+        ),
         None => {
             // Else one that forks all the time is another by the time that he is found.
             let _ = freezer.as_ref().map(|state| fs::write(state, "FROZEN"));
@@ -100,9 +102,10 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn fine_without(removed: io::Result<()>) -> io::Result<()> {
-    match removed {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+/// A group that is gone is no failure. One that went after it was found answers `ENODEV`.
+fn fine_without(done: io::Result<()>) -> io::Result<()> {
+    match done {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => Ok(()),
         other => other,
     }
 }

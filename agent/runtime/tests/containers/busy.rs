@@ -70,3 +70,17 @@ pub(super) fn a_shim_that_hangs_is_no_hindrance_to_an_end(fixture: &Fixture) {
     assert_eq!(ended.expect("it is over").unwrap(), None, "nobody knows how it has ended");
     assert!(shims_in(fixture.dir.path()).is_empty());
 }
+
+pub(super) fn a_kill_that_the_removal_overtakes_has_worked(fixture: &Fixture) {
+    let runtime = &fixture.runtime;
+    for _ in 0..20 {
+        fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
+        thread::scope(|scope| {
+            // Each begins with a kill. One after the other, so that some do while the first is nearly done.
+            for _ in (0..100).take_while(|_| runtime.exists("box")) {
+                scope.spawn(|| runtime.delete("box").unwrap());
+                thread::yield_now();
+            }
+        });
+    }
+}

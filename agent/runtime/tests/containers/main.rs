@@ -156,6 +156,10 @@ const TESTS: &[(&str, Test)] = &[
     ),
     ("busy::a_connection_that_is_cut_is_no_end", busy::a_connection_that_is_cut_is_no_end),
     (
+        "busy::a_kill_that_the_removal_overtakes_has_worked",
+        busy::a_kill_that_the_removal_overtakes_has_worked,
+    ),
+    (
         "busy::a_shim_that_hangs_is_no_hindrance_to_an_end",
         busy::a_shim_that_hangs_is_no_hindrance_to_an_end,
     ),
