@@ -117,6 +117,7 @@ fn fingers_that_know_docker_are_right() {
     for (((name, commands), docker), shoal) in cases.iter().zip(&mut docker).zip(&shoal) {
         for engine in engines[0].iter().cycle().take(AGAIN) {
             if docker.is_as(shoal) == expected.contains(name) {
+                eprintln!("--- {name}: Docker is asked again, after {docker}");
                 *docker = engine.answer(name, commands);
             }
         }
@@ -124,7 +125,7 @@ fn fingers_that_know_docker_are_right() {
     cases.iter().zip(&docker).for_each(|(case, answer)| kept.add(case, answer));
     kept.save();
     eprint!("{}", slowest(&cases, &docker, &shoal));
-    let mut wrong = 0;
+    let mut wrong = String::new();
     for (((name, commands), docker), shoal) in cases.into_iter().zip(docker).zip(shoal) {
         let is_same = docker.is_as(&shoal);
         let what = match (is_same, expected.contains(name)) {
@@ -133,10 +134,13 @@ fn fingers_that_know_docker_are_right() {
             (false, false) => "differs",
             (true, false) | (false, true) => continue,
         };
-        eprintln!("--- {name}: {what}\n{commands}\nDocker: {docker}\nShoal: {shoal}");
-        wrong += 1;
+        wrong += &format!("--- {name}: {what}\n{commands}\nDocker: {docker}\nShoal: {shoal}\n");
     }
-    assert_eq!(wrong, 0, "cases, see above");
+    // They end first: else the cases stand before thousands of lines of their logs, and are cut from any excerpt.
+    for log in agents.into_iter().map(|agent| agent.log()) {
+        log.lines().filter(|line| !line.contains(" INFO ")).for_each(|line| eprintln!("{line}"));
+    }
+    assert!(wrong.is_empty(), "{wrong}");
 }
 
 /// Those of podman and skopeo where they are installed.

@@ -36,7 +36,7 @@ impl Fabric {
         cluster.agents().into_iter().for_each(Agent::import_hello);
         let manager = &cluster.managers[0];
         // A link that is cut for some seconds is not to have tasks moved.
-        manager.must(&["cluster", "update", "--node-down-after", "30s"]);
+        manager.must(&["cluster", "update", "--node-down-after", "5m"]);
         manager.must(&["network", "create", "fabric"]);
         let serve = format!(
             "mkdir -p /www && seq 1 400000 > /www/large && echo '{SLOWLY}' > /slowly\n\
@@ -102,7 +102,8 @@ fn all_pairs_of_five_nodes_reach_each_other_while_a_link_is_cut_and_mended() {
 
     let (own, cut_off) = (&fabric.web["w1"].0, &fabric.web["w4"].1);
     let expected = fabric.exec("w1", own, &["sh", "-c", &format!("{{ {AT_ONCE}; }} | md5sum")]);
-    let receive = format!("timeout 30 nc {cut_off} 9001 < /dev/null | md5sum");
+    // The cut lasts as long as the others take, and TCP may wait as long again before it tries (RFC 6298, section 5.5).
+    let receive = format!("timeout 240 nc {cut_off} 9001 < /dev/null | md5sum");
     thread::scope(|scope| {
         let received = scope.spawn(|| fabric.exec("w1", own, &["sh", "-c", &receive]));
         let ping = || fabric.exec("w1", own, &["ping", "-c", "1", "-W", "1", cut_off]);
