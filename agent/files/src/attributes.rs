@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use rustix::fs::{fgetxattr, flistxattr, lgetxattr, llistxattr};
+use rustix::fs::{fgetxattr, flistxattr, llistxattr};
 use rustix::io::Errno;
 
 /// The longest list of names, and the longest value (xattr(7)).
@@ -59,7 +59,8 @@ impl Attributes {
         Self { names: vec![0; MOST], value: vec![0; MOST], room }
     }
 
-    /// Those of an open file that are portable, by name.
+    /// Those of an open file that are portable, by name. Capabilities that count in somebody's user namespace alone keep
+    /// his number: anybody can make such (capabilities(7), "Namespaced file capabilities").
     ///
     /// # Errors
     /// They can't be read, or take more than 1 MiB together ([`io::ErrorKind::FileTooLarge`]).
@@ -82,9 +83,7 @@ impl Attributes {
                         let why = "its extended attributes take more than 1 MiB";
                         io::Error::new(io::ErrorKind::FileTooLarge, why)
                     })?;
-                    let value = &self.value[..length];
-                    let value = if name == CAPABILITY { for_any_root(value) } else { value.into() };
-                    found.insert(name.to_vec(), value);
+                    found.insert(name.to_vec(), self.value[..length].to_vec());
                 }
                 // Gone since it was listed.
                 Err(Errno::NODATA) => {}
@@ -104,10 +103,7 @@ impl Attributes {
         };
         for name in self.names[..listed?].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
             let is_kept = match name {
-                CAPABILITY => {
-                    let length = lgetxattr(path, name, &mut self.value[..USUAL])?;
-                    is_opened && for_any_root(&self.value[..length]).len() == length
-                }
+                CAPABILITY => is_opened,
                 _ if name.starts_with(b"security.") || name.starts_with(b"trusted.overlay.") => {
                     true
                 }
@@ -121,35 +117,11 @@ impl Attributes {
     }
 }
 
-/// A file's capabilities without the user that is root where they count: that is a number of this host's
-/// (capabilities(7), "File capability extended attribute versioning").
-fn for_any_root(value: &[u8]) -> Vec<u8> {
-    const REVISION_2: u8 = 2;
-    const REVISION_3: u8 = 3;
-    match value {
-        // Magic number, two pairs of words, the root's number; all little-endian.
-        [flags, a, b, REVISION_3, rest @ ..] if rest.len() == 20 => {
-            [&[*flags, *a, *b, REVISION_2], &rest[..16]].concat()
-        }
-        _ => value.to_vec(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use rustix::fs::XattrFlags;
 
     use super::*;
-
-    #[test]
-    fn capabilities_count_for_any_root() {
-        let mut third = vec![1, 0, 0, 3];
-        third.extend(0..20);
-        let mut second = vec![1, 0, 0, 2];
-        second.extend(0..16);
-        assert_eq!(for_any_root(&third), second);
-        assert_eq!(for_any_root(&second), second);
-    }
 
     #[test]
     fn long_lists_are_read_as_well() {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sys::stat::{Mode, umask};
+use rustix::fs::{XattrFlags, setxattr};
 use serde_json::json;
 use shoal_tests::for_containers;
 
@@ -113,4 +114,48 @@ fn archives_of_images_and_containers_are_their_makers_alone() {
         lab.agent.must(&["build", "-o", &output, context.path().to_str().unwrap()]);
         assert_eq!(fs::metadata(archive).unwrap().permissions().mode() & 0o777, 0o600, "{kind}");
     }
+}
+
+/// He can make programs that run as himself, or have capabilities in a user namespace of his own.
+#[test]
+fn a_copy_of_his_programs_does_no_more_than_they() {
+    let Some(lab) = Lab::open() else { return };
+    let mode =
+        |path: &Path, mode| fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
+    mode(lab.agent.dir(), 0o755);
+    mode(&lab.host(), 0o700);
+    let (his, served) = (lab.agent.dir().join("his"), lab.agent.dir().join("served"));
+    [&his, &served].iter().for_each(|folder| fs::create_dir(folder).unwrap());
+    // An archive of his can say that one is root's.
+    for (name, owner, rights) in
+        [("set-uid", NOBODY, 0o6755), ("claimed", 0, 0o4755), ("capable", NOBODY, 0o755)]
+    {
+        fs::copy(for_containers("attacker"), his.join(name)).unwrap();
+        chown(his.join(name), Some(owner), Some(owner)).unwrap();
+        mode(&his.join(name), rights);
+    }
+    // CAP_DAC_OVERRIDE where he is root (capabilities(7), version 3).
+    let value = [0x0300_0001, 2, 0, 0, 0, NOBODY].map(u32::to_le_bytes).concat();
+    setxattr(his.join("capable"), "security.capability", &value, XattrFlags::empty()).unwrap();
+    lab.start("web", &["-v", &format!("{}:/srv", served.display())], &["sleep", "1000"]);
+    let his = his.to_str().unwrap();
+    lab.agent.must(&["cp", his, "web:/srv/plain"]);
+    lab.agent.must(&["cp", "-a", his, "web:/srv/whole"]);
+    for name in ["plain/set-uid", "plain/claimed", "plain/capable", "whole/capable"] {
+        let mut program = Command::new(served.join(name));
+        program.args(["write", &lab.on_host("marker")]).uid(NOBODY).gid(NOBODY).output().unwrap();
+        lab.tried(&format!("a copied program {name}"), lab.marker("marker"));
+    }
+    lab.agent.must(&["cp", his, "web:/own"]);
+    let modes = lab.agent.must(&[
+        "exec",
+        "web",
+        "stat",
+        "-c%a",
+        "/own/set-uid",
+        "/own/claimed",
+        "/srv/whole/set-uid",
+    ]);
+    assert!(lab.is_weakened() || modes == "755\n4755\n6755\n", "{modes}");
+    lab.judge();
 }

@@ -217,8 +217,7 @@ impl Unpacker<'_> {
             _ => {
                 let file = folder.create(name)?;
                 archive.copy(entry, &file)?;
-                self.finish_one(&file, entry)?;
-                return attributes(entry, file).map(|()| true);
+                return self.finish_one(&file, entry).map(|()| true);
             }
         };
         let device = makedev(entry.device.0, entry.device.1);
@@ -275,13 +274,26 @@ impl Unpacker<'_> {
         self.keep_owners.then(|| (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid)))
     }
 
-    /// Owner, rights and times of what is open.
+    /// Whether a copy may give more rights than those of who runs it. As with cp(1), none of an owner that it did not have; and
+    /// an archive's word for the owner is not enough in a mount, where the host's logins may find it.
+    fn may_raise(&self, made: impl AsFd, entry: &Entry) -> io::Result<bool> {
+        Ok(self.keep_owners || ((entry.uid, entry.gid) == (0, 0) && self.root.is_own(made)?))
+    }
+
+    /// Owner, rights, attributes and times of what is open.
     fn finish_one(&self, made: impl AsFd, entry: &Entry) -> io::Result<()> {
         if let Some((uid, gid)) = self.owner(entry) {
             fchown(&made, Some(uid), Some(gid))?;
         }
+        let may_raise = self.may_raise(&made, entry)?;
+        let mut mode = Mode::from_raw_mode(entry.mode);
+        // Of a folder they say whose the new files are.
+        if !may_raise && entry.kind != Kind::Directory {
+            mode -= Mode::SUID | Mode::SGID;
+        }
         // After the owner, whose change takes the set-uid bit away.
-        fchmod(&made, Mode::from_raw_mode(entry.mode))?;
+        fchmod(&made, mode)?;
+        attributes(entry, &made, may_raise)?;
         Ok(futimens(made, &entry.times())?)
     }
 
@@ -301,9 +313,10 @@ impl Unpacker<'_> {
 }
 
 /// A file's capabilities and its users' own attributes; others are the system's that it came from.
-fn attributes(entry: &Entry, file: impl AsFd) -> io::Result<()> {
+fn attributes(entry: &Entry, file: impl AsFd, may_raise: bool) -> io::Result<()> {
     for (name, value) in &entry.xattrs {
-        if name != b"security.capability" && !name.starts_with(b"user.") {
+        let is_kept = name.starts_with(b"user.") || (may_raise && name == b"security.capability");
+        if !is_kept {
             continue;
         }
         match fsetxattr(&file, &name[..], value, XattrFlags::empty()) {

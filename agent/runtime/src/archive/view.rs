@@ -53,7 +53,12 @@ impl View {
         self.plain(&place, flags)
     }
 
-    /// The same of a folder.
+    /// Whether something is among the container's own files, and in none of its mounts.
+    pub(super) fn is_own(&self, opened: impl AsFd) -> io::Result<bool> {
+        Ok(mount_of(opened)? == mount_of(&self.0)?)
+    }
+
+    /// [`Self::open`] for a folder.
     pub(super) fn folder(&self, path: &Path) -> io::Result<Folder> {
         self.open(path, OFlags::RDONLY | OFlags::DIRECTORY).map(Folder::from)
     }

@@ -35,7 +35,8 @@ const BACKLOG: usize = 8;
 )]
 pub(crate) struct Copy {
     /// Keep owners and groups, and here, as tar does for root, also devices and the bits that
-    /// let a program run as its owner. Without it these are left out: others here could use them
+    /// let a program run as its owner. Without it these are left out: others here could use them.
+    /// In a container only root's programs keep those bits without it, and not in a mount
     #[arg(short, long)]
     archive: bool,
     /// Copy what a link at the source's end points at
