@@ -666,3 +666,13 @@ fn an_overlay_of_the_hosts_folders_is_the_hosts_for_a_container_with_users_of_it
     let done = lab.run(&["--userns", "remapped", "-v", "over:/d"], &["sh", "-c", script]);
     assert!(done.stdout == "private\n" && !share.join("upper/own").exists(), "{done:?}");
 }
+
+#[test]
+fn a_file_is_mounted_over_one_of_a_cgroup() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let files = ["/sys/fs/cgroup/memory/cgroup.procs", "/sys/fs/cgroup/cgroup.procs"];
+    let target = files.into_iter().find(|file| Path::new(file).exists()).unwrap();
+    let mount = format!("{}:{target}:ro", lab.agent.file("other", "other"));
+    let read = lab.run(&["-v", &mount], &["cat", target]);
+    assert_eq!(read.stdout, "other", "{read:?}");
+}

@@ -310,7 +310,7 @@ fn mount_new(
     }
     let tree = Root::at(aside)?.as_fd().try_clone_to_owned()?;
     attach_mount(tree.as_fd(), target.as_fd())?;
-    nesting.add_own(entry.destination(), place, tree);
+    nesting.add_own(entry.destination(), place, tree, kind == "cgroup");
     Ok(())
 }
 

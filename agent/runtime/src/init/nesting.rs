@@ -44,7 +44,7 @@ struct Outer {
     tree: OwnedFd,
     /// No container or image has made its links: it is new, or the host's `/etc` or the like.
     is_trusted: bool,
-    /// Mounts of the host's may have come with it.
+    /// Mounts may have come with it: the host's, or the hierarchies of cgroup v1.
     has_mounts: bool,
 }
 
@@ -216,13 +216,13 @@ impl Nesting {
     }
 
     /// The same of a new file system.
-    pub(super) fn add_own(&mut self, path: &Path, place: PathBuf, tree: OwnedFd) {
+    pub(super) fn add_own(&mut self, path: &Path, place: PathBuf, tree: OwnedFd, has_mounts: bool) {
         self.outers.push(Outer {
             path: path.to_owned(),
             place,
             tree,
             is_trusted: true,
-            has_mounts: false,
+            has_mounts,
         });
     }
 }
