@@ -334,8 +334,20 @@ fn a_backup_begins_the_cluster_on_another_host() {
     cluster.managers.push(restored);
 }
 
+/// Updates after which a slot's earlier tasks are forgotten.
+const BEYOND_HISTORY: usize = 7;
+
 #[test]
 fn volumes_without_a_name_outlast_a_backup_that_knows_none_of_their_tasks() {
+    volumes_outlast_a_restore(BEYOND_HISTORY);
+}
+
+#[test]
+fn volumes_without_a_name_outlast_a_backup_that_knows_only_who_made_them() {
+    volumes_outlast_a_restore(0);
+}
+
+fn volumes_outlast_a_restore(updates_before: usize) {
     let _turn = turn();
     if skip() {
         return;
@@ -348,15 +360,16 @@ fn volumes_without_a_name_outlast_a_backup_that_knows_none_of_their_tasks() {
         manager.must(&[&create[..], &rest, &["sleep", "1000"]].concat());
         worker.must(&["exec", name, "sh", "-c", &format!("echo {name} >/data/file")]);
     };
-    let outlive_history = || {
-        (0..7).for_each(|_| drop(manager.must(&["service", "update", "-q", "--force", "known"])));
+    let update = |times| {
+        (0..times)
+            .for_each(|_| drop(manager.must(&["service", "update", "-q", "--force", "known"])));
     };
     create("known");
-    outlive_history();
+    update(updates_before);
     let backup = tempfile::tempdir().unwrap();
     let file = backup.path().join("backup").display().to_string();
     manager.must(&["cluster", "backup", &file]);
-    outlive_history();
+    update(BEYOND_HISTORY);
     create("later");
     let newest = worker.must(&["ps", "-q"]);
     cluster.managers[0].end("-9");

@@ -135,10 +135,12 @@ pub(crate) async fn collect_garbage(
     let (volumes, running) = (node.clone(), running.clone());
     let released = tokio::task::spawn_blocking(move || volumes.volumes.release_others(&running));
     note("", "mounts of volumes", released.await);
-    let mut forgotten: BTreeSet<String> = node.statuses.tasks().into_iter().collect();
-    forgotten.extend(names_in(&node.data_dir.join("logs")));
-    for id in forgotten.iter().filter(|id| !known.contains(*id)) {
+    for id in node.statuses.tasks().iter().filter(|id| !known.contains(*id)) {
         forget(node, id).await;
+    }
+    // A log does not say whose it was, nor that anybody has asked for the end of his volumes.
+    for id in names_in(&node.data_dir.join("logs")).filter(|id| !known.contains(id)) {
+        forget_files(node, &id, false).await;
     }
 }
 

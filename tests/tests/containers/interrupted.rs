@@ -259,3 +259,23 @@ fn a_log_that_can_not_be_read_is_not_followed_for_ever() {
     let refused = agent.ends(1, &["logs", "-f", "box"]);
     assert!(refused.stderr.contains("the log can't be read"), "{refused:#?}");
 }
+
+#[test]
+fn a_log_that_outlasts_its_container_and_its_agent_takes_no_volume_along() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = start();
+    let id = agent.must(&["create", "-v", "/data", "busybox", "true"]);
+    agent.must(&["rm", id.trim()]);
+    let kept = agent.must(&["volume", "ls", "-q"]);
+    assert_eq!(kept.lines().count(), 1);
+    agent.end("-9");
+    // As when somebody was still reading it.
+    let log = agent.dir().join("data/logs").join(id.trim());
+    fs::create_dir_all(&log).unwrap();
+    agent.restart();
+    assert!(!log.exists());
+    assert_eq!(agent.must(&["volume", "ls", "-q"]), kept);
+}

@@ -100,7 +100,10 @@ impl Volumes {
         let _changing = self.changing();
         for name in self.owned_by(from)? {
             let own = format!("{to}{}", &name[name.len() - PLACE - 1..]);
-            if self.inherited(&own).is_none() && !self.folder(&own).exists() {
+            if name == own {
+                // It has made it and was forgotten, and a restore has brought it back.
+                self.write_user(&name, to, "")?;
+            } else if self.inherited(&own).is_none() && !self.folder(&own).exists() {
                 // First, so that no link leads to what may go.
                 self.write_user(&name, to, "")?;
                 symlink(&name, self.dir.join(format!("{INHERITED}{own}")))?;
@@ -124,7 +127,8 @@ impl Volumes {
         let mut left = self.owned_by(container)?;
         for heir in heirs {
             let inherited = self.owned_by(heir)?;
-            left.retain(|name| !inherited.contains(name));
+            // The note is what a removal goes by.
+            left.retain(|name| !inherited.contains(name) || self.note(name, heir).is_none());
         }
         left.iter().try_for_each(|name| fs::write(self.folder(name).join(KEPT), ""))
     }
