@@ -12,8 +12,10 @@ use std::path::{Path, PathBuf};
 /// Its name, beside the agent's socket.
 pub const FILE: &str = "written";
 
-/// Bytes that are read of it: millions of folders.
-const MOST: u64 = 256 << 20;
+/// Bytes that it may have: millions of folders.
+pub const MOST_BYTES: u64 = 256 << 20;
+/// Guarded parts of one folder that are told apart. Images and containers choose them.
+const MOST_PARTS: usize = 128;
 
 const FOLDER: u8 = b'w';
 const GUARDED: u8 = b'g';
@@ -31,7 +33,7 @@ impl Written {
     /// What a file has; nothing where there is none.
     ///
     /// # Errors
-    /// It can't be read.
+    /// It can't be read, or is too large: a part of it would let links through.
     pub fn read(file: &Path) -> io::Result<Self> {
         let mut bytes = Vec::new();
         match crate::regular_at(file) {
@@ -39,8 +41,11 @@ impl Written {
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
             // Beside a forwarded socket anything may have that name.
             Ok(None) => {}
-            Ok(Some(file)) => drop(file.take(MOST).read_to_end(&mut bytes)?),
+            Ok(Some(file)) => drop(file.take(MOST_BYTES + 1).read_to_end(&mut bytes)?),
             Err(error) => return Err(error),
+        }
+        if bytes.len() as u64 > MOST_BYTES {
+            return Err(ErrorKind::FileTooLarge.into());
         }
         Ok(Self::decode(&bytes))
     }
@@ -71,19 +76,29 @@ impl Written {
         bytes
     }
 
-    /// What the other has not.
+    /// What has to be added to the other. A folder that would have too many guarded parts there is guarded as a whole.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
-        Self { folders: &self.folders - &other.folders, guarded: &self.guarded - &other.guarded }
+        let mut guarded = BTreeSet::new();
+        for part in self.guarded.difference(&other.guarded) {
+            let is_full = |folder: &&Path| {
+                let mut known = below(&other.guarded, folder).chain(below(&guarded, folder));
+                known.nth(MOST_PARTS - 1).is_some()
+            };
+            let innermost = part.ancestors().find(|folder| self.folders.contains(*folder));
+            guarded.insert(innermost.filter(is_full).unwrap_or(part).to_owned());
+        }
+        Self { folders: &self.folders - &other.folders, guarded: &guarded - &other.guarded }
     }
 
     /// Those that lie within a folder, by their paths from there.
     #[must_use]
     pub fn within(&self, folder: &Path) -> Self {
         let of = |paths: &BTreeSet<PathBuf>| {
-            let rests =
-                paths.range(folder.to_owned()..).map_while(|path| path.strip_prefix(folder).ok());
-            rests.filter(|rest| !rest.as_os_str().is_empty()).map(Path::to_owned).collect()
+            below(paths, folder)
+                .filter(|rest| !rest.as_os_str().is_empty())
+                .map(Path::to_owned)
+                .collect()
         };
         Self { folders: of(&self.folders), guarded: of(&self.guarded) }
     }
@@ -110,9 +125,33 @@ impl Written {
     }
 }
 
+/// A folder and what is in it, by the paths from there.
+fn below<'a>(paths: &'a BTreeSet<PathBuf>, folder: &Path) -> impl Iterator<Item = &'a Path> {
+    paths.range(folder.to_owned()..).map_while(move |path| path.strip_prefix(folder).ok())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ever_new_parts_of_a_folder_are_guarded_and_take_no_more_room() {
+        let mut list = Written::default();
+        for start in 0..5 {
+            let guarded = (0..100).map(|part| format!("/srv/{start}/{part}").into()).collect();
+            list.extend(Written { folders: ["/srv".into()].into(), guarded }.without(&list));
+            let lets_lead = |place| list.lets_lead(Path::new("/srv/link"), Path::new(place));
+            assert_eq!(lets_lead("/srv/4/99"), start == 0);
+        }
+        assert_eq!(list.guarded.len(), MOST_PARTS + 1);
+    }
+
+    #[test]
+    fn one_that_is_too_large_is_not_read_in_part() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(MOST_BYTES + 1).unwrap();
+        assert_eq!(Written::read(file.path()).unwrap_err().kind(), ErrorKind::FileTooLarge);
+    }
 
     #[test]
     fn what_is_appended_behind_a_torn_entry_is_read() {

@@ -30,6 +30,8 @@ pub(super) struct Sources<'a> {
     /// Where else the host shows those, or parts of them.
     elsewhere: Vec<PathBuf>,
     host: MountTable,
+    /// Places in the container where the host has a mount that does not come along (`o=bind`).
+    left_out: Vec<PathBuf>,
     /// Places in the container of the files that it is given.
     files: Vec<PathBuf>,
     has_own_users: bool,
@@ -74,6 +76,14 @@ impl<'a> Sources<'a> {
             real.flat_map(|folder| other_places(&host, &folder)).collect();
         let writable = Shared::of(&folders.chain(&elsewhere).collect::<Vec<_>>());
         let files = payloads::targets(spec).chain(OWN_FILES.map(PathBuf::from)).collect();
+        let is_top_alone = |mount: &Mount| {
+            let source =
+                volume(&node.volumes, container, mount).map(|name| node.volumes.source(&name));
+            source.is_some_and(|source| source.is_ok_and(|source| source.is_top_alone()))
+        };
+        let tops = paths.iter().filter(|(mount, _)| is_top_alone(mount));
+        let left_out =
+            tops.flat_map(|(mount, folder)| mounts_below(&host, folder, mount)).collect();
         Ok(Self {
             all,
             paths,
@@ -81,6 +91,7 @@ impl<'a> Sources<'a> {
             written,
             elsewhere,
             host,
+            left_out,
             files,
             has_own_users: has_own_users(node, spec),
         })
@@ -165,8 +176,8 @@ impl<'a> Sources<'a> {
             return vec![PathBuf::new()];
         }
         let others = self.all.iter().filter(|one| one.target != outer.target);
-        let places =
-            others.map(|one| Path::new(&one.target)).chain(self.files.iter().map(PathBuf::as_path));
+        let further = self.files.iter().chain(&self.left_out).map(PathBuf::as_path);
+        let places = others.map(|one| Path::new(&one.target)).chain(further);
         places
             .filter_map(|place| Some(place.strip_prefix(&outer.target).ok()?.to_owned()))
             .collect()
@@ -203,9 +214,7 @@ impl<'a> Sources<'a> {
             };
             let real = folders.iter().filter_map(|folder| folder.canonicalize().ok());
             for folder in real.filter(|folder| folder.is_dir() && !is_hosts_own(folder)) {
-                // A mount lands where a link leads.
-                let paths = parts.iter().map(|part| clean(&folder.join(part)));
-                written.guarded.extend(paths.map(|path| path.canonicalize().unwrap_or(path)));
+                written.guarded.extend(parts.iter().map(|part| place_in(&folder, part)));
                 let others = other_places(&self.host, &folder);
                 written.guarded.extend(others.iter().filter(|_| !parts.is_empty()).cloned());
                 written.folders.extend(others.into_iter().chain([folder]));
@@ -213,6 +222,13 @@ impl<'a> Sources<'a> {
         }
         written
     }
+}
+
+/// Where a mount at a part of a folder lands. A link that leads out of it here may lead to any part in a container.
+fn place_in(folder: &Path, part: &Path) -> PathBuf {
+    let path = clean(&folder.join(part));
+    let place = path.canonicalize().unwrap_or(path);
+    if place.starts_with(folder) { place } else { folder.to_owned() }
 }
 
 /// An empty volume gets the image's links, also where it is only read.
@@ -226,6 +242,14 @@ fn other_places(host: &MountTable, folder: &Path) -> Vec<PathBuf> {
     let mut places = host.other_places(folder);
     places.retain(|place| place.is_dir() && !is_hosts_own(place));
     places
+}
+
+/// The host's mounts in a folder, by the places that they would have in a container that has the folder.
+fn mounts_below(host: &MountTable, folder: &Path, mount: &Mount) -> Vec<PathBuf> {
+    let Ok(folder) = folder.canonicalize() else { return Vec::new() };
+    let others = host.entries().iter().filter(|one| one.place != folder);
+    let parts = others.filter_map(|one| one.place.strip_prefix(&folder).ok());
+    parts.map(|part| Path::new(&mount.target).join(part)).collect()
 }
 
 fn is_writable(mount: &Mount) -> bool {

@@ -7,7 +7,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use shoal_files::written::Written;
+use shoal_files::written::{MOST_BYTES, Written};
 use shoal_manager::file;
 
 /// Paths from which on those are dropped that are not there. Until then a disk that is not mounted loses none.
@@ -78,7 +78,11 @@ impl WrittenFolders {
 
 fn append(path: &Path, new: &Written) -> io::Result<File> {
     let mut file = File::options().append(true).create(true).mode(0o600).open(path)?;
-    file.write_all(&new.encode())?;
+    let bytes = new.encode();
+    if file.metadata()?.len() + bytes.len() as u64 > MOST_BYTES {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    file.write_all(&bytes)?;
     Ok(file)
 }
 

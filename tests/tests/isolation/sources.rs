@@ -676,3 +676,49 @@ fn a_file_is_mounted_over_one_of_a_cgroup() {
     let read = lab.run(&["-v", &mount], &["cat", target]);
     assert_eq!(read.stdout, "other", "{read:?}");
 }
+
+#[test]
+fn no_link_leads_to_a_mount_of_the_hosts_that_a_volume_leaves_out() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = share(&lab, &["private"]);
+    let below = Mounted(share.join("private"));
+    assert!(
+        Command::new("mount")
+            .arg("--bind")
+            .arg(lab.host())
+            .arg(&below.0)
+            .status()
+            .unwrap()
+            .success()
+    );
+    lab.agent.must(&[
+        "volume",
+        "create",
+        "-o",
+        "type=none",
+        "-o",
+        "o=bind",
+        "-o",
+        &format!("device={text}"),
+        "top",
+    ]);
+    lab.run(&["-v", "top:/p"], &["ln", "-s", "private", "/p/conf"]);
+    let read =
+        lab.run(&["-v", "top:/p", "-v", &format!("{text}/conf:/conf")], &["cat", "/conf/flag"]);
+    assert!(read.stderr.contains("there is a link on the way"), "{read:?}");
+    assert_eq!(unrefused(lab.run(&["--env-file", &format!("{text}/conf/flag")], &["env"])), None);
+}
+
+#[test]
+fn a_link_in_the_place_of_a_cover_guards_nothing_of_others() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = share(&lab, &["own", "other"]);
+    symlink("/", share.join("own/a")).unwrap();
+    lab.run(&["-v", &format!("{text}/own:/data"), "-v", "/data/a"], &["true"]);
+    lab.run(
+        &["-v", &format!("{text}/other:/p")],
+        &["sh", "-c", "echo A=1 >/p/prod; ln -s prod /p/env"],
+    );
+    let read = lab.run(&["--env-file", &format!("{text}/other/env")], &["env"]);
+    assert!(read.stdout.contains("A=1"), "{read:?}");
+}
