@@ -214,9 +214,24 @@ impl ImageStore {
     /// When there is no such image, or it is in use, or has names in several repositories, and
     /// `force` is not set.
     pub async fn remove(&self, name: &str, force: bool) -> Result<Removed, ImageError> {
+        self.remove_sparing(name, force, Vec::new()).await
+    }
+
+    /// As [`Self::remove`], but force takes only the names of an image that one of these snapshots is of.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::remove`]; and when such an image has no name.
+    pub async fn remove_sparing(
+        &self,
+        name: &str,
+        force: bool,
+        snapshots: Vec<String>,
+    ) -> Result<Removed, ImageError> {
         let wanted = name.to_owned();
         self.blocking(name, move |inner| {
-            let users = |id: &Digest| inner.content.users(id);
+            let counts = |user: &String| !force || snapshots.contains(user);
+            let users = |id: &Digest| inner.content.users(id).into_iter().filter(counts).collect();
             let (id, removed) = inner.catalog.update(|index| {
                 let id = index.find(&wanted)?;
                 Ok((id, index.remove(&wanted, force, users)?))

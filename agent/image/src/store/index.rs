@@ -370,7 +370,7 @@ impl Index {
     }
 
     /// Removes a name, and the image with its last one, by Docker's rules: an id takes the image
-    /// with all names of one repository; more of them, or snapshots in use, need force.
+    /// with all names of one repository; more of them need force. One that has `users` loses its last name by force alone, and stays.
     pub(crate) fn remove(
         &mut self,
         name: &str,
@@ -407,9 +407,10 @@ impl Index {
                 own.clone()
             }
         };
-        let dies = going.len() == own.len();
-        let users = if dies && !force { users(&id) } else { Vec::new() };
-        if !users.is_empty() {
+        let is_last = going.len() == own.len();
+        let users = if is_last { users(&id) } else { Vec::new() };
+        let dies = is_last && users.is_empty();
+        if !users.is_empty() && (!force || going.is_empty()) {
             return Err(ImageError::InUse { image: name.to_owned(), users });
         }
         let mut removed = Removed::default();

@@ -24,15 +24,18 @@ pub(super) async fn remove(
     request: v1::RemoveImageRequest,
 ) -> Result<Removed, Status> {
     let images = &singles.node().images;
-    let removed = images.remove(&request.image, request.force).await;
+    // Single containers have a copy of their image's settings: its volumes, health check and stop signal. Tasks have none.
+    let tasks = task::all(singles.node()).into_iter().map(|task| task.id).collect();
+    let removed = images.remove_sparing(&request.image, request.force, tasks).await;
     removed.map_err(|error| {
-        refused(&match error {
-            ImageError::InUse { image, users } => {
-                let users = users.iter().map(|id| name(singles, id)).collect();
-                ImageError::InUse { image, users }
-            }
-            error => error,
-        })
+        let ImageError::InUse { image, users } = error else { return refused(&error) };
+        let users: Vec<String> = users.iter().map(|id| name(singles, id)).collect();
+        match users.first().filter(|_| request.force) {
+            Some(task) => Status::failed_precondition(format!(
+                "image {image} is needed by {task}; update or remove its service first"
+            )),
+            None => refused(&ImageError::InUse { image, users }),
+        }
     })
 }
 
