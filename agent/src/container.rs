@@ -14,6 +14,7 @@ mod limits;
 mod log;
 mod mounts;
 mod namespaces;
+mod remove;
 mod request;
 mod security;
 pub(crate) mod signal;
@@ -28,6 +29,7 @@ pub(crate) use mounts::{
     clean, make_volumes, provide_volumes, rootfs, stopped_files, volume, wanted,
 };
 pub(crate) use namespaces::{UnknownMode, namespaces};
+pub(crate) use remove::remove_layer;
 pub(crate) use request::{
     Place, Wanted, check, command, hostname, links, renew_files, short, uts_name,
 };

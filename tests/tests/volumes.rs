@@ -370,3 +370,96 @@ fn the_files_of_an_image_are_mounted_read_only() {
     }
     agent.must(&["image", "rm", "data"]);
 }
+
+/// For `--mount`: a volume at /v that is made of a folder beside the agent's.
+fn bound(agent: &Agent, volume: &str, folder: &str) -> String {
+    let device = agent.dir().join(folder).display().to_string();
+    format!("src={volume},dst=/v,volume-opt=type=none,volume-opt=o=bind,volume-opt=device={device}")
+}
+
+#[test]
+fn a_volume_gets_other_options_by_no_copy_and_none_while_its_own_folder_is_in_use() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    for name in ["old", "new"] {
+        fs::create_dir(agent.dir().join(name)).unwrap();
+        agent.must(&[
+            "create",
+            "--name",
+            name,
+            "--mount",
+            &bound(&agent, "moved", name),
+            "busybox",
+            "true",
+        ]);
+    }
+    agent.must(&["export", "-o", "/dev/null", "old"]);
+    assert!(agent.ends(1, &["cp", "old:/v", "-"]).stderr.contains("other options"));
+    agent.must(&["cp", "new:/v", "-"]);
+    assert!(
+        agent.must(&["volume", "inspect", "-f", "{{.Mountpoint}}", "moved"]).ends_with("/new\n")
+    );
+
+    agent.must(&["run", "-d", "--name", "app", "-v", "plain:/v", "busybox", "sleep", "1000"]);
+    let other = ["run", "--rm", "--mount", &bound(&agent, "plain", "new"), "busybox", "true"];
+    assert!(agent.ends(125, &other).stderr.contains("is in use"));
+    agent.must(&["kill", "app"]);
+    agent.must(&other);
+}
+
+#[test]
+fn a_volume_is_filled_for_who_follows_a_task_that_was_rejected() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    import_data(&agent);
+    let create = [
+        "service",
+        "create",
+        "-d",
+        "--name",
+        "db",
+        "--restart-delay",
+        "100ms",
+        "--stop-grace-period",
+        "0s",
+    ];
+    let mounts = ["--mount", &bound(&agent, "late", "late"), "--mount", "dst=/data"];
+    agent.must(&[&create[..], &mounts, &["data", "sleep", "1000"]].concat());
+    until(
+        "it is rejected",
+        || agent.must(&["service", "ps", "db"]),
+        |all| all.contains("Rejected"),
+    );
+    fs::create_dir(agent.dir().join("late")).unwrap();
+    let read = || agent.ctl(&["exec", "db", "cat", "/data/sub/page"]);
+    until("the next has the image's files", read, |read| read.stdout == "from the image");
+}
+
+#[test]
+fn a_task_keeps_its_images_volumes_when_that_is_removed_by_force() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let root = agent.dir().join("busybox.tar").display().to_string();
+    agent.must(&["import", "-c", "VOLUME /data", &root, "job"]);
+    let create = ["service", "create", "-d", "--name", "once", "--restart-condition", "none"];
+    agent.must(&[&create[..], &["job", "sh", "-c", "echo result >/data/out"]].concat());
+    until(
+        "it has ended",
+        || agent.must(&["service", "ps", "once"]),
+        |all| all.contains("Complete"),
+    );
+    agent.must(&["rmi", "-f", "job"]);
+    assert_eq!(agent.must(&["images", "-q", "job"]), "");
+    assert!(agent.must(&["cp", "once.1:/data/out", "-"]).contains("result\n"));
+}

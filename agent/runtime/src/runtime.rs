@@ -216,6 +216,15 @@ impl Runtime {
         owner(rootfs, user, &self.shared.config.run_dir).map_err(RuntimeError::Setup)
     }
 
+    /// Tells those to end who pack or unpack a container's files: they have its mounts too.
+    ///
+    /// # Errors
+    /// Its layer is not there.
+    pub fn end_copies(&self, rootfs: &Rootfs) -> Result<(), RuntimeError> {
+        let layer = layer::of(rootfs);
+        self.shared.copies.end(layer).map_err(RuntimeError::io("find", layer))
+    }
+
     /// Before a new container's files are mounted: those who copy them have ten seconds more.
     fn make_way(&self, layer: &Path) -> Result<(), RuntimeError> {
         self.shared.copies.make_way(layer).map_err(RuntimeError::io("lock", layer))

@@ -46,9 +46,11 @@ impl From<VolumeError> for Status {
         match error {
             VolumeError::Name(_) | VolumeError::Options { .. } => Self::invalid_argument(message),
             VolumeError::Missing(_) | VolumeError::External(_) => Self::not_found(message),
-            VolumeError::InUse { .. } | VolumeError::Differs(_) | VolumeError::HasFiles { .. } => {
-                Self::failed_precondition(message)
-            }
+            VolumeError::InUse { .. }
+            | VolumeError::Differs(_)
+            | VolumeError::HasFiles { .. }
+            | VolumeError::Held { .. }
+            | VolumeError::Changed(_) => Self::failed_precondition(message),
             VolumeError::Files { .. } | VolumeError::Mount { .. } => Self::unknown(message),
         }
     }

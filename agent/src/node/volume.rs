@@ -84,6 +84,15 @@ pub(crate) enum VolumeError {
          another name, or remove it with all that is in it: \"ctl volume rm {name}\""
     )]
     HasFiles { name: String, mount: String },
+    #[error(
+        "volume {name} is in use as a folder of this node, and {mount} would hide what is written there; \
+         stop what uses it, or give the new one another name"
+    )]
+    Held { name: String, mount: String },
+    #[error(
+        "volume {0} has been given other options since the container had it; \"ctl export\" gives the container's own files"
+    )]
+    Changed(String),
     #[error("volume {name}: {error}")]
     Mount { name: String, error: io::Error },
 }
@@ -159,7 +168,7 @@ impl Volumes {
         mount: &Mount,
         holder: &str,
     ) -> Result<PathBuf, VolumeError> {
-        let (source, is_renewed) = self.settle(name, mount)?;
+        let (source, is_renewed) = self.settle(name, mount, holder)?;
         let files = self.path(name);
         let failed = |error| VolumeError::Mount { name: name.to_owned(), error };
         if is_renewed {
@@ -179,7 +188,12 @@ impl Volumes {
     }
 
     /// Makes it where there is none. Returns what it is made of, and whether that is something else now than it was.
-    fn settle(&self, name: &str, mount: &Mount) -> Result<(Source, bool), VolumeError> {
+    fn settle(
+        &self,
+        name: &str,
+        mount: &Mount,
+        holder: &str,
+    ) -> Result<(Source, bool), VolumeError> {
         // It may be made of placeholders, which nobody else has seen filled in.
         if !is_name(name) {
             return Err(VolumeError::Name(name.to_owned()));
@@ -199,7 +213,7 @@ impl Volumes {
         }
         match wanted.labels_alone {
             true => Ok((self.source(name)?, false)),
-            false => self.declare(name, &wanted.options, is_there),
+            false => self.declare(name, &wanted.options, holder),
         }
     }
 
@@ -338,6 +352,7 @@ impl Volumes {
             if let Err(source) = freed {
                 return Err(VolumeError::Files { path, source });
             }
+            self.mounts.forget(name);
             self.names.send_if_modified(|names| names.remove(name));
         }
         remove_tree(&gone).map_err(|source| VolumeError::Files { path: gone, source })

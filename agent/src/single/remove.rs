@@ -39,8 +39,7 @@ impl Singles {
         }
         let node = self.node();
         let failed = |what: &str, error: String| SingleError::Failed(format!("{what}: {error}"));
-        node.images
-            .remove_snapshot(&single.id)
+        crate::container::remove_layer(node, &single.id)
             .await
             .map_err(|error| failed("its files", error.to_string()))?;
         crate::task::forget_files(node, &single.id, volumes).await;

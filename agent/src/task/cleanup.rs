@@ -12,7 +12,7 @@ use shoal_image::remove_tree;
 use shoal_runtime::is_log_read;
 use tokio::time::Instant;
 
-use crate::container::images;
+use crate::container::{images, remove_layer};
 use crate::node::Node;
 
 /// As long as a container's output waits for a reader that hangs.
@@ -41,7 +41,7 @@ async fn apart<E: Display + Send + 'static>(
 /// The log stays.
 pub(super) async fn release(node: &Node, task: &str) {
     release_run(node, task).await;
-    note(task, "writable layer", node.images.remove_snapshot(task).await);
+    note(task, "writable layer", remove_layer(node, task).await);
 }
 
 /// The same without its writable layer.
@@ -65,7 +65,7 @@ pub(crate) async fn release_run(node: &Node, task: &str) {
 /// Everything else of a task that the managers have forgotten.
 pub(super) async fn forget(node: &Node, task: &str) {
     // First: by that a copy knows that files are missing.
-    note(task, "writable layer", node.images.remove_snapshot(task).await);
+    note(task, "writable layer", remove_layer(node, task).await);
     forget_files(node, task, true).await;
     node.ports.release(task);
     note(task, "status", node.statuses.forget(task));

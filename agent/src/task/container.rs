@@ -171,16 +171,25 @@ pub(super) async fn start(
         true => Ok(id.to_owned()),
         false => Err(Unshared::Elsewhere),
     };
-    let namespaces = container::namespaces(&spec, companion).map_err(rejected)?;
-    let ids = container::ids(node, &task.id, &spec, &namespaces).map_err(Refusal::Rejected)?;
-    let user = payloads::user(node, &spec, &image.config, &snapshot).await;
-    let sent = |used: &_| payloads::sent(node, used);
-    let given = payloads::give(node, task, &mut spec, (user, ids), &sent);
-    let files = given.map_err(Refusal::Rejected)?;
-    if is_new {
-        let made = container::make_volumes(node, &task.id, &spec, &image.config, &snapshot).await;
-        made.map_err(Refusal::Rejected)?;
+    let made = async {
+        let namespaces = container::namespaces(&spec, companion).map_err(rejected)?;
+        let ids = container::ids(node, &task.id, &spec, &namespaces).map_err(Refusal::Rejected)?;
+        let user = payloads::user(node, &spec, &image.config, &snapshot).await;
+        let sent = |used: &_| payloads::sent(node, used);
+        let given = payloads::give(node, task, &mut spec, (user, ids), &sent);
+        let files = given.map_err(Refusal::Rejected)?;
+        if is_new {
+            let filled = container::make_volumes(node, &task.id, &spec, &image.config, &snapshot);
+            filled.await.map_err(Refusal::Rejected)?;
+        }
+        Ok((namespaces, files))
+    };
+    let made: Result<_, Refusal> = made.await;
+    if is_new && made.is_err() {
+        // Else the next attempt would go on with it, and take its volumes for filled.
+        container::remove_layer(node, &task.id).await.map_err(rejected)?;
     }
+    let (namespaces, files) = made?;
     let networks = interfaces.iter().map(|one| (&one.network, one.address));
     let mut place = Place::on(container::uts_name(&task.id, &spec), networks);
     (place.files, place.namespaces) = (files, namespaces);

@@ -76,7 +76,7 @@ pub(super) async fn take_over(
                 .map_err(files)?;
         }
         // Of another spec or image, or older still.
-        node.images.remove_snapshot(&older.task_id).await.map_err(files)?;
+        container::remove_layer(node, &older.task_id).await.map_err(files)?;
     }
     let last = beside.or(lineage.and(ended.first().copied())).or(task.predecessors.first());
     let afresh = match last {
@@ -136,7 +136,7 @@ pub(super) async fn leave(node: &Node, task: &Task, desired: TaskState) {
     if desired < TaskState::Remove {
         return;
     }
-    if let Err(error) = node.images.remove_snapshot(&task.id).await {
+    if let Err(error) = container::remove_layer(node, &task.id).await {
         tracing::warn!(task.id = task.id, %error, "can't take away the writable layer");
     }
 }

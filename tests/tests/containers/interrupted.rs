@@ -279,3 +279,30 @@ fn a_log_that_outlasts_its_container_and_its_agent_takes_no_volume_along() {
     assert!(!log.exists());
     assert_eq!(agent.must(&["volume", "ls", "-q"]), kept);
 }
+
+#[test]
+fn a_copy_into_a_container_ends_with_it() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let share = agent.dir().join("share");
+    let mount = format!("{}:/h", share.display());
+    agent.must(&["run", "-d", "--name", "box", "-v", &mount, "busybox", "sleep", "1000"]);
+    let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+    header.set_size(4 << 20);
+    header.set_mode(0o644);
+    archive.append_data(&mut header, "late", &vec![b'x'; 4 << 20][..]).unwrap();
+    let archive = archive.into_inner().unwrap();
+    let (first, rest) = archive.split_at(2 << 20);
+    let mut copy = spawn(&agent, &["cp", "-", "box:/h"]);
+    copy.stdin.as_ref().unwrap().write_all(first).unwrap();
+    let files = || fs::read_dir(&share).unwrap().count();
+    until("it has begun", files, |count| *count == 1);
+    agent.must(&["rm", "-f", "box"]);
+    // It may have ended by now.
+    let _ = copy.stdin.take().unwrap().write_all(rest);
+    assert!(!copy.wait().unwrap().success());
+    assert_eq!(files(), 0);
+}

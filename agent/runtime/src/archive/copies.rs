@@ -50,14 +50,16 @@ impl Copies {
         let deadline = Instant::now() + PATIENCE;
         while !layer::is_free(layer)? {
             if Instant::now() >= deadline {
-                return self.end(identify(layer)?);
+                return self.end(layer);
             }
             thread::sleep(PAUSE);
         }
         Ok(())
     }
 
-    fn end(&self, layer: Layer) -> io::Result<()> {
+    /// Tells those to end that have the layer.
+    pub(crate) fn end(&self, layer: &Path) -> io::Result<()> {
+        let layer = identify(layer)?;
         let copies = locked(&self.0);
         let of_layer = copies.iter().filter(|(of, _)| *of == layer);
         for copier in of_layer.filter_map(|(_, copier)| copier.upgrade()) {

@@ -34,8 +34,8 @@ pub enum ArchiveError {
     /// The container's files can't be reached.
     #[error("reach the container's files: {0}")]
     Unreachable(String),
-    /// The container was started, and did not wait for long.
-    #[error("the container was started meanwhile, and not all of its files are copied; try again")]
+    /// The container was removed; or started, and did not wait for long.
+    #[error("the container was started or removed meanwhile, and not all files are copied")]
     Overtaken,
     /// The process that does it ended without a word.
     #[error("the process for the container's files: {0}")]

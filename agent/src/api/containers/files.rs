@@ -62,6 +62,8 @@ async fn start(
 ) -> Result<(ArchiveProcess, Option<Lent>), Status> {
     let (rootfs, image) = snapshot(node, target.id()).await?;
     let described = || match target {
+        // It has nothing of what is mounted.
+        _ if *archive == Archive::Export => Ok(Default::default()),
         Target::Single(single) => {
             let record = single.record();
             let image = serde_json::from_str(&record.image_config);
@@ -78,6 +80,13 @@ async fn start(
         let state = container::state(node, target.id()).await;
         if !matches!(state, Ok(ContainerState::Running { .. })) {
             let (spec, image) = described().map_err(Status::unknown)?;
+            for mount in &spec.mounts {
+                let Some(name) = container::volume(&node.volumes, target.id(), mount) else {
+                    continue;
+                };
+                let checked = node.volumes.check_unchanged(&name, mount);
+                checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
+            }
             let own = rootfs.clone();
             let holder = &lent.insert(Lent::new(node)).holder;
             let ids = (target.id(), holder.as_str());
@@ -245,7 +254,7 @@ pub(super) async fn copy_to(
     let handle = tokio::runtime::Handle::current();
     let source = Parts { parts, handle, current: Bytes::new() };
     let passed = tokio::task::spawn_blocking(move || pass_on(source, input.into()));
-    // A process that has ended early says why. One that a start has ended did so for want of more to come.
+    // A process that has ended early says why. One that a start or a removal has ended did so for want of more to come.
     let ended = end(process).await;
     if ended.as_ref().is_err_and(|status| status.code() == Code::Aborted) {
         return ended.map(|()| String::new());

@@ -58,20 +58,20 @@ impl Mounts {
         Arc::clone(lock(&self.busy).entry(volume.to_owned()).or_default())
     }
 
-    /// Has it mounted at the volume's folder of files for a container. Waits for its server.
+    /// Notes that a container has it, and mounts what is elsewhere at the volume's folder of files. Waits for its server.
     pub(super) fn hold(
         &self,
         files: &Path,
         (volume, holder): (&str, &str),
         source: &Source,
     ) -> io::Result<()> {
-        if !is_mounted(source) {
-            return Ok(());
-        }
         let folder = holders_of(files);
         fs::create_dir_all(&folder)?;
         fs::write(folder.join(holder), "")?;
         lock(&self.holders).entry(volume.to_owned()).or_default().insert(holder.to_owned());
+        if !is_mounted(source) {
+            return Ok(());
+        }
         let turn = self.turn(volume);
         let _turn = lock(&turn);
         if is_there(files) { Ok(()) } else { Call::of(source)?.mount(files) }
@@ -103,7 +103,18 @@ impl Mounts {
         detach(files)
     }
 
-    /// Who has it.
+    /// Whether somebody else has it.
+    pub(super) fn is_held_by_other(&self, volume: &str, than: &str) -> bool {
+        lock(&self.holders).get(volume).is_some_and(|all| all.iter().any(|one| one != than))
+    }
+
+    /// It has been removed.
+    pub(super) fn forget(&self, volume: &str) {
+        lock(&self.holders).remove(volume);
+        lock(&self.busy).remove(volume);
+    }
+
+    /// Who has any.
     pub(super) fn holders(&self) -> BTreeSet<String> {
         lock(&self.holders).values().flatten().cloned().collect()
     }

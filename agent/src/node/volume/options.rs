@@ -59,13 +59,27 @@ impl Volumes {
         volume::source(options).is_ok_and(|source| source.kind == Kind::Bind)
     }
 
+    /// For who only comes for a container's files, and is to change nothing for others.
+    ///
+    /// # Errors
+    /// To provide it for that mount would give it other options.
+    pub(crate) fn check_unchanged(&self, name: &str, mount: &Mount) -> Result<(), VolumeError> {
+        let recorded = self.recorded(name)?;
+        match mount.volume.as_ref().filter(|wanted| !wanted.labels_alone) {
+            Some(wanted) if recorded.declared && wanted.options != recorded.options => {
+                Err(VolumeError::Changed(name.to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Gives it the options of who uses it, unless it was made by hand, or they would hide files. Returns what it is
     /// made of, and whether that is something else now than it was.
     pub(super) fn declare(
         &self,
         name: &str,
         options: &BTreeMap<String, String>,
-        is_there: bool,
+        holder: &str,
     ) -> Result<(Source, bool), VolumeError> {
         // Without its options it would be another one, and what is written would be lost.
         let recorded = self.recorded(name)?;
@@ -75,9 +89,12 @@ impl Volumes {
         }
         let has_files = || fs::read_dir(self.path(name)).is_ok_and(|mut all| all.next().is_some());
         if recorded.options.is_empty() {
-            if is_there && has_files() {
-                let (name, mount) = (name.to_owned(), new.to_string());
+            let (name, mount) = (name.to_owned(), new.to_string());
+            if has_files() {
                 return Err(VolumeError::HasFiles { name, mount });
+            }
+            if self.mounts.is_held_by_other(&name, holder) {
+                return Err(VolumeError::Held { name, mount });
             }
         } else if !recorded.declared {
             // Whoever names it without options takes what somebody has made.
