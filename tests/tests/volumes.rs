@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
-use shoal_tests::{Agent, binary, busybox_root, skip, turn, until};
+use shoal_tests::{Agent, Mounted, binary, busybox_root, skip, turn, until};
 
 #[test]
 fn volumes_stay_until_they_are_removed_and_not_while_somebody_has_them() {
@@ -462,4 +462,27 @@ fn a_task_keeps_its_images_volumes_when_that_is_removed_by_force() {
     agent.must(&["rmi", "-f", "job"]);
     assert_eq!(agent.must(&["images", "-q", "job"]), "");
     assert!(agent.must(&["cp", "once.1:/data/out", "-"]).contains("result\n"));
+}
+
+#[test]
+fn a_disk_that_the_host_has_mounted_for_a_volume_stays() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    agent.must(&["volume", "create", "disk"]);
+    let disk = Mounted(agent.dir().join("data/volumes/disk/_data"));
+    assert!(
+        Command::new("mount")
+            .args(["-t", "tmpfs", "disk"])
+            .arg(&disk.0)
+            .status()
+            .unwrap()
+            .success()
+    );
+    fs::write(disk.0.join("file"), "kept").unwrap();
+    assert_eq!(agent.must(&["run", "--rm", "-v", "disk:/d", "busybox", "cat", "/d/file"]), "kept");
+    assert!(disk.0.join("file").exists());
 }

@@ -6,6 +6,7 @@
 
 mod anonymous;
 mod call;
+mod holders;
 mod mounted;
 mod options;
 
@@ -27,6 +28,7 @@ use tokio::sync::watch;
 
 pub(crate) use anonymous::is_by_name;
 use anonymous::{TARGET, is_anonymous};
+use holders::Holders;
 use mounted::{Mounts, detach};
 
 const LABELS: &str = "labels.json";
@@ -43,6 +45,8 @@ pub(crate) struct Volumes {
     changing: Mutex<()>,
     gone: AtomicU64,
     mounts: Mounts,
+    /// Who has a volume's own folder, which options would hide.
+    folder_holders: Holders,
 }
 
 /// What is known of a volume.
@@ -102,6 +106,7 @@ impl Volumes {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let volumes = Self {
             mounts: Mounts::open(&dir)?,
+            folder_holders: Holders::open(&dir, "folder-holders")?,
             dir,
             names: watch::channel(BTreeSet::new()).0,
             changing: Mutex::default(),
@@ -207,24 +212,30 @@ impl Volumes {
         if is_anonymous(name) && !self.folder(name).join(TARGET).exists() {
             self.write(name, TARGET, &mount.target)?;
         }
-        let Some(wanted) = &mount.volume else { return Ok((self.source(name)?, false)) };
-        if !wanted.labels.is_empty() {
+        if let Some(wanted) = mount.volume.as_ref().filter(|wanted| !wanted.labels.is_empty()) {
             self.write(name, LABELS, &wanted.labels)?;
         }
-        match wanted.labels_alone {
-            true => Ok((self.source(name)?, false)),
-            false => self.declare(name, &wanted.options, holder),
+        let (source, is_renewed) = match mount.volume.as_ref().filter(|wanted| !wanted.labels_alone)
+        {
+            Some(wanted) => self.declare(name, &wanted.options, holder)?,
+            None => (self.source(name)?, false),
+        };
+        if source.kind == Kind::Folder {
+            // On a full disk he may be who comes to make room.
+            let _ = self.folder_holders.add(name, holder);
         }
+        Ok((source, is_renewed))
     }
 
     /// A container has ended: what nobody else has is unmounted.
     pub(crate) fn release(&self, holder: &str) {
+        self.folder_holders.remove(holder);
         self.mounts.release(|name| self.path(name), holder);
     }
 
     /// What an agent before this one has mounted for others than these has nobody any more.
     pub(crate) fn release_others(&self, running: &BTreeSet<String>) {
-        let holders = self.mounts.holders();
+        let holders = &self.mounts.holders() | &self.folder_holders.all();
         holders.iter().filter(|one| !running.contains(*one)).for_each(|one| self.release(one));
     }
 
@@ -352,7 +363,6 @@ impl Volumes {
             if let Err(source) = freed {
                 return Err(VolumeError::Files { path, source });
             }
-            self.mounts.forget(name);
             self.names.send_if_modified(|names| names.remove(name));
         }
         remove_tree(&gone).map_err(|source| VolumeError::Files { path: gone, source })

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
@@ -18,16 +18,16 @@ use rustix::io::Errno;
 use shoal_proto::volume::{Kind, Source};
 
 use super::call::Call;
+use super::holders::Holders;
 
 /// Beside the volume's files: a file for each container that has it.
 const HOLDERS: &str = "holders";
 /// For a server to hear that it is not needed any more.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Mounts {
-    /// By volume.
-    holders: Mutex<BTreeMap<String, BTreeSet<String>>>,
+    holders: Holders,
     /// Held while one is mounted or unmounted: a server may take long to answer, and not keep others.
     busy: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
 }
@@ -39,39 +39,24 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Mounts {
     /// What an agent before this one has mounted, for volumes in that folder.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        let mut found = BTreeMap::new();
-        for volume in fs::read_dir(dir)? {
-            let volume = volume?;
-            let Ok(name) = volume.file_name().into_string() else { continue };
-            let holders = match fs::read_dir(volume.path().join(HOLDERS)) {
-                Ok(holders) => holders,
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                Err(error) => return Err(error),
-            };
-            let holders = holders.filter_map(|one| one.ok()?.file_name().into_string().ok());
-            found.insert(name, holders.collect());
-        }
-        Ok(Self { holders: Mutex::new(found), busy: Mutex::default() })
+        Ok(Self { holders: Holders::open(dir, HOLDERS)?, busy: Mutex::default() })
     }
 
     fn turn(&self, volume: &str) -> Arc<Mutex<()>> {
         Arc::clone(lock(&self.busy).entry(volume.to_owned()).or_default())
     }
 
-    /// Notes that a container has it, and mounts what is elsewhere at the volume's folder of files. Waits for its server.
+    /// Has it mounted at the volume's folder of files for a container. Waits for its server.
     pub(super) fn hold(
         &self,
         files: &Path,
         (volume, holder): (&str, &str),
         source: &Source,
     ) -> io::Result<()> {
-        let folder = holders_of(files);
-        fs::create_dir_all(&folder)?;
-        fs::write(folder.join(holder), "")?;
-        lock(&self.holders).entry(volume.to_owned()).or_default().insert(holder.to_owned());
         if !is_mounted(source) {
             return Ok(());
         }
+        self.holders.add(volume, holder)?;
         let turn = self.turn(volume);
         let _turn = lock(&turn);
         if is_there(files) { Ok(()) } else { Call::of(source)?.mount(files) }
@@ -79,17 +64,10 @@ impl Mounts {
 
     /// A container has ended: what nobody has any more is unmounted.
     pub(super) fn release(&self, path: impl Fn(&str) -> PathBuf, holder: &str) {
-        let mut free = Vec::new();
-        for (volume, holders) in lock(&self.holders).iter_mut() {
-            if holders.remove(holder) {
-                let _ = fs::remove_file(holders_of(&path(volume)).join(holder));
-                free.extend(holders.is_empty().then(|| volume.clone()));
-            }
-        }
-        for volume in free {
+        for volume in self.holders.remove(holder) {
             let turn = self.turn(&volume);
             let _turn = lock(&turn);
-            let is_free = lock(&self.holders).get(&volume).is_none_or(BTreeSet::is_empty);
+            let is_free = self.holders.of(&volume).is_empty();
             if is_free && let Err(error) = detach(&path(&volume)) {
                 tracing::warn!(volume, %error, "can't unmount the volume");
             }
@@ -103,25 +81,10 @@ impl Mounts {
         detach(files)
     }
 
-    /// Whether somebody else has it.
-    pub(super) fn is_held_by_other(&self, volume: &str, than: &str) -> bool {
-        lock(&self.holders).get(volume).is_some_and(|all| all.iter().any(|one| one != than))
-    }
-
-    /// It has been removed.
-    pub(super) fn forget(&self, volume: &str) {
-        lock(&self.holders).remove(volume);
-        lock(&self.busy).remove(volume);
-    }
-
-    /// Who has any.
+    /// Who has it.
     pub(super) fn holders(&self) -> BTreeSet<String> {
-        lock(&self.holders).values().flatten().cloned().collect()
+        self.holders.all()
     }
-}
-
-fn holders_of(files: &Path) -> PathBuf {
-    files.with_file_name(HOLDERS)
 }
 
 fn is_mounted(source: &Source) -> bool {

@@ -93,7 +93,7 @@ impl Volumes {
             if has_files() {
                 return Err(VolumeError::HasFiles { name, mount });
             }
-            if self.mounts.is_held_by_other(&name, holder) {
+            if self.folder_holders.of(&name).iter().any(|one| one != holder) {
                 return Err(VolumeError::Held { name, mount });
             }
         } else if !recorded.declared {
@@ -147,6 +147,19 @@ mod tests {
         let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let volume = Some(VolumeOptions { options, ..VolumeOptions::default() });
         Mount { volume, ..Mount::default() }
+    }
+
+    #[test]
+    fn only_who_has_its_own_folder_stands_against_options_also_after_the_agents_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Volumes::open(dir.path().join("volumes")).unwrap();
+        let plain = Mount { volume: Some(VolumeOptions::default()), ..Mount::default() };
+        open().provide("data", &bound(dir.path()), "old").unwrap();
+        open().provide("data", &plain, "updated").unwrap();
+        let roll_back = || open().provide("data", &bound(dir.path()), "back");
+        assert!(matches!(roll_back(), Err(VolumeError::Held { .. })));
+        open().release_others(&["old".to_owned()].into());
+        roll_back().unwrap();
     }
 
     #[test]

@@ -1,0 +1,69 @@
+//! Who has which volumes just now: containers, and who copies their files. It is on disk too, a file for each in a folder
+//! beside the volume's files: containers outlive the agent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[derive(Debug)]
+pub(super) struct Holders {
+    /// That of all volumes.
+    dir: PathBuf,
+    /// What the folder is called in each.
+    name: &'static str,
+    /// No set is empty.
+    by_volume: Mutex<BTreeMap<String, BTreeSet<String>>>,
+}
+
+impl Holders {
+    /// With those that an agent before this one has noted.
+    pub(super) fn open(dir: &Path, name: &'static str) -> io::Result<Self> {
+        let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for volume in super::entries(dir)? {
+            match super::entries(&dir.join(&volume).join(name)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                holders => drop(found.insert(volume, holders?)),
+            }
+        }
+        // Links to inherited volumes are among those.
+        found.retain(|volume, holders| !super::is_hidden(volume) && !holders.is_empty());
+        Ok(Self { dir: dir.to_owned(), name, by_volume: Mutex::new(found) })
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeMap<String, BTreeSet<String>>> {
+        self.by_volume.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// # Errors
+    /// It is not on disk: this agent alone knows it.
+    pub(super) fn add(&self, volume: &str, holder: &str) -> io::Result<()> {
+        self.known().entry(volume.to_owned()).or_default().insert(holder.to_owned());
+        let folder = self.dir.join(volume).join(self.name);
+        fs::create_dir_all(&folder)?;
+        fs::write(folder.join(holder), "")
+    }
+
+    /// Returns the volumes that he was the last to have.
+    pub(super) fn remove(&self, holder: &str) -> Vec<String> {
+        let mut free = Vec::new();
+        self.known().retain(|volume, holders| {
+            if holders.remove(holder) {
+                // The next agent takes away those of whom it knows nothing.
+                let _ = fs::remove_file(self.dir.join(volume).join(self.name).join(holder));
+            }
+            free.extend(holders.is_empty().then(|| volume.clone()));
+            !holders.is_empty()
+        });
+        free
+    }
+
+    pub(super) fn of(&self, volume: &str) -> BTreeSet<String> {
+        self.known().get(volume).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn all(&self) -> BTreeSet<String> {
+        self.known().values().flatten().cloned().collect()
+    }
+}
