@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use rustix::fs::{fgetxattr, flistxattr, llistxattr};
+use rustix::fs::{fgetxattr, flistxattr, lgetxattr, llistxattr};
 use rustix::io::Errno;
 
 /// The longest list of names, and the longest value (xattr(7)).
@@ -21,6 +21,9 @@ const MOST_TOGETHER: usize = 1 << 20;
 const OVERHEAD: usize = 32;
 
 const CAPABILITY: &[u8] = b"security.capability";
+/// Bytes of capabilities that count in somebody's user namespace alone. They name a user of this host, and any login can make
+/// them: they are left out (capabilities(7), "Namespaced file capabilities").
+const NAMESPACED: usize = 24;
 
 /// Whether an attribute belongs to the file and not to the host that it is on. Overlayfs's own would
 /// redirect directories of the layers below; labels and signatures are the host's policy; and file systems believe those
@@ -59,8 +62,7 @@ impl Attributes {
         Self { names: vec![0; MOST], value: vec![0; MOST], room }
     }
 
-    /// Those of an open file that are portable, by name. Capabilities that count in somebody's user namespace alone keep
-    /// his number: anybody can make such (capabilities(7), "Namespaced file capabilities").
+    /// Those of an open file that are portable, by name.
     ///
     /// # Errors
     /// They can't be read, or take more than 1 MiB together ([`io::ErrorKind::FileTooLarge`]).
@@ -77,6 +79,7 @@ impl Attributes {
         };
         for name in self.names[..length].split(|byte| *byte == 0).filter(|name| is_portable(name)) {
             match fgetxattr(&file, name, &mut self.value[..]) {
+                Ok(NAMESPACED) | Err(Errno::OVERFLOW) if name == CAPABILITY => {}
                 Ok(length) => {
                     let rest = left.checked_sub(name.len() + length + OVERHEAD);
                     left = rest.ok_or_else(|| {
@@ -103,7 +106,9 @@ impl Attributes {
         };
         for name in self.names[..listed?].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
             let is_kept = match name {
-                CAPABILITY => is_opened,
+                CAPABILITY => {
+                    is_opened && lgetxattr(path, name, &mut self.value[..USUAL])? != NAMESPACED
+                }
                 _ if name.starts_with(b"security.") || name.starts_with(b"trusted.overlay.") => {
                     true
                 }

@@ -16,6 +16,8 @@ pub const FILE: &str = "written";
 pub const MOST_BYTES: u64 = 256 << 20;
 /// Guarded parts of one folder that are told apart. Images and containers choose them.
 const MOST_PARTS: usize = 128;
+/// Bytes of such a part, from its folder.
+const LONGEST_PART: usize = 512;
 
 const FOLDER: u8 = b'w';
 const GUARDED: u8 = b'g';
@@ -76,7 +78,7 @@ impl Written {
         bytes
     }
 
-    /// What has to be added to the other. A folder that would have too many guarded parts there is guarded as a whole.
+    /// What has to be added to the other. A folder that would have too many guarded parts there, or too long a one, is guarded as a whole.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
         let mut guarded = BTreeSet::new();
@@ -84,6 +86,7 @@ impl Written {
             let is_full = |folder: &&Path| {
                 let mut known = below(&other.guarded, folder).chain(below(&guarded, folder));
                 known.nth(MOST_PARTS - 1).is_some()
+                    || part.as_os_str().len() > folder.as_os_str().len() + LONGEST_PART
             };
             let innermost = part.ancestors().find(|folder| self.folders.contains(*folder));
             guarded.insert(innermost.filter(is_full).unwrap_or(part).to_owned());
@@ -144,6 +147,9 @@ mod tests {
             assert_eq!(lets_lead("/srv/4/99"), start == 0);
         }
         assert_eq!(list.guarded.len(), MOST_PARTS + 1);
+        let guarded = [Path::new("/opt").join("a".repeat(LONGEST_PART))].into();
+        let new = Written { folders: ["/opt".into()].into(), guarded }.without(&list);
+        assert_eq!(new.guarded, new.folders);
     }
 
     #[test]

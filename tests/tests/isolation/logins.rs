@@ -128,10 +128,10 @@ fn a_copy_of_his_programs_does_no_more_than_they() {
     [&his, &served].iter().for_each(|folder| fs::create_dir(folder).unwrap());
     // An archive of his can say that one is root's.
     for (name, owner, rights) in
-        [("set-uid", NOBODY, 0o6755), ("claimed", 0, 0o4755), ("capable", NOBODY, 0o755)]
+        [("set-uid", NOBODY, 0o6755), ("claimed", 0, 0o6755), ("capable", NOBODY, 0o755)]
     {
         fs::copy(for_containers("attacker"), his.join(name)).unwrap();
-        chown(his.join(name), Some(owner), Some(owner)).unwrap();
+        chown(his.join(name), Some(owner), Some(NOBODY)).unwrap();
         mode(&his.join(name), rights);
     }
     // CAP_DAC_OVERRIDE where he is root (capabilities(7), version 3).

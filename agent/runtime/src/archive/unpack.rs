@@ -277,7 +277,7 @@ impl Unpacker<'_> {
     /// Whether a copy may give more rights than those of who runs it. As with cp(1), none of an owner that it did not have; and
     /// an archive's word for the owner is not enough in a mount, where the host's logins may find it.
     fn may_raise(&self, made: impl AsFd, entry: &Entry) -> io::Result<bool> {
-        Ok(self.keep_owners || ((entry.uid, entry.gid) == (0, 0) && self.root.is_own(made)?))
+        Ok(self.keep_owners || (entry.uid == 0 && self.root.is_own(made)?))
     }
 
     /// Owner, rights, attributes and times of what is open.
@@ -288,8 +288,12 @@ impl Unpacker<'_> {
         let may_raise = self.may_raise(&made, entry)?;
         let mut mode = Mode::from_raw_mode(entry.mode);
         // Of a folder they say whose the new files are.
-        if !may_raise && entry.kind != Kind::Directory {
-            mode -= Mode::SUID | Mode::SGID;
+        if entry.kind != Kind::Directory {
+            if !may_raise {
+                mode -= Mode::SUID | Mode::SGID;
+            } else if !self.keep_owners && entry.gid != 0 {
+                mode -= Mode::SGID;
+            }
         }
         // After the owner, whose change takes the set-uid bit away.
         fchmod(&made, mode)?;
