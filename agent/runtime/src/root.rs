@@ -180,9 +180,10 @@ impl Root {
         if is_mounted && found.mode() & libc::S_IROTH == 0 {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        let mut text = String::new();
-        file.take(MOST_READ).read_to_string(&mut text)?;
-        Ok(text)
+        let mut text = Vec::new();
+        file.take(MOST_READ).read_to_end(&mut text)?;
+        // People's names may be in any encoding.
+        Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
     /// The character device of these numbers at a path; anything else there is an error. It is not

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::{HookBuilder, Hooks, HooksBuilder, Mount as OciMount};
+use shoal_files::excerpt::excerpt;
 use shoal_network::Network;
 use shoal_proto::resolver;
 use shoal_proto::v1::ContainerSpec;
@@ -252,7 +253,7 @@ fn options(
         cwd => cwd.to_owned(),
     };
     if !cwd.is_empty() && !cwd.starts_with('/') {
-        return Err(format!("working directory {cwd:?} is not an absolute path"));
+        return Err(format!("working directory {:?} is not an absolute path", excerpt(&cwd)));
     }
     let mut options = ContainerOptions {
         args: command(spec, own.entrypoint().as_deref(), own.cmd().as_deref()),

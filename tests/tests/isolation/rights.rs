@@ -72,3 +72,23 @@ fn users_and_groups_are_who_they_should_be() {
     }
     lab.judge();
 }
+
+#[test]
+fn a_name_in_another_encoding_puts_nobody_into_roots_group() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let users = b"app:x:1000:1000::/:/bin/sh\njo:x:1001:1001:J\xf6rg:/:/bin/sh\n";
+    let image =
+        lab.image("latin", json!({}), |root| fs::write(root.join("etc/passwd"), users).unwrap());
+    assert_eq!(lab.agent.must(&["run", "--rm", "-u", "1000", &image, "id", "-g"]), "1000\n");
+}
+
+#[test]
+fn the_terminal_of_an_exec_is_its_users() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    for users in ["host", "remapped"] {
+        lab.start(users, &["--userns", users, "-u", "1000"], &["sleep", "1000"]);
+        let said =
+            lab.agent.must(&["exec", "-t", users, "sh", "-c", "stat -c%u $(tty) >/dev/stderr"]);
+        assert_eq!(said.trim(), "1000");
+    }
+}

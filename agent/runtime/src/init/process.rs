@@ -231,9 +231,8 @@ fn default_pending() -> std::io::Result<()> {
     sys::set_rlimit(libc::RLIMIT_SIGPENDING, part, part)
 }
 
-/// Who the process runs as may open its own pipes anew, as by /dev/stdout. A /dev/null is the host's
+/// Who the process runs as may open its own pipes and terminal anew, as by /dev/stdout. A /dev/null is the host's
 /// and gives way to the container's: by /proc/self/fd its rights could be changed for the whole host.
-/// A terminal is not its alone.
 pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), String> {
     type Replace = fn(&OwnedFd) -> nix::Result<()>;
     let say = |error: nix::Error| format!("give the standard streams to user {uid}: {error}");
@@ -251,6 +250,10 @@ pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), String> {
             }
             libc::S_IFCHR if found.st_rdev == nix::sys::stat::makedev(NULL.0, NULL.1) => {
                 replace(&nothing(root).map_err(say)?).map_err(say)?;
+            }
+            libc::S_IFCHR if nix::sys::stat::major(found.st_rdev) == super::terminal::MAJOR => {
+                // As with runc: where /dev is read-only, it does without.
+                let _ = nix::unistd::fchown(stream, Some(Uid::from_raw(uid)), None);
             }
             _ => {}
         }

@@ -9,6 +9,8 @@ use crate::sys;
 
 /// /dev/pts/ptmx (the kernel's devices.txt).
 const PTMX: (u64, u64) = (5, 2);
+/// That of the terminals which it makes.
+pub(super) const MAJOR: u64 = 136;
 
 pub(crate) struct Terminal {
     /// The shim's end.

@@ -8,6 +8,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns};
 
@@ -317,6 +319,10 @@ fn collect(
 ) -> Result<ExecResult, String> {
     let room = request.max_output.min(MAX_COLLECTED);
     let mut output = running.streams.output;
+    for pipe in output.iter().flatten() {
+        // The container can read there too, and take what this was woken for.
+        fcntl(pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| error.to_string())?;
+    }
     let mut kept = Vec::new();
     let mut timed_out = false;
     let end = loop {
@@ -373,6 +379,7 @@ fn take(fd: &mut Option<OwnedFd>, kept: &mut Vec<u8>, room: usize) {
     let Some(open) = fd else { return };
     let mut buffer = [0u8; 4096];
     match nix::unistd::read(&*open, &mut buffer) {
+        Err(Errno::EAGAIN | Errno::EINTR) => {}
         Ok(0) | Err(_) => *fd = None,
         Ok(count) => {
             let room = room.saturating_sub(kept.len());
