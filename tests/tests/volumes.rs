@@ -152,12 +152,14 @@ fn a_volume_whose_agent_was_killed_has_all_of_the_image_or_nothing() {
         return;
     }
     let mount = "type=volume,source=many,target=/data";
-    let create = ["service", "create", "--name", "web", "--mount", mount, "many", "sleep", "1000"];
-    let agent = killed_while_filling(&create);
+    let create = ["service", "create", "--name", "web", "--mount", mount];
+    let rest = ["--mount", "source=later,target=/etc", "many", "sleep", "1000"];
+    let agent = killed_while_filling(&[&create[..], &rest].concat());
     let services = || agent.must(&["service", "ls"]);
     until("the service runs", services, |services| services.contains("1/1"));
     let files = agent.dir().join("data/volumes/many/_data");
     assert_eq!(fs::read_dir(&files).unwrap().count(), MANY);
+    assert!(agent.dir().join("data/volumes/later/_data/passwd").exists(), "its turn had not come");
     drop(agent);
 
     // A container that was being made is not there, and the next has the files of its own image alone.

@@ -164,32 +164,23 @@ pub(super) async fn start(
         node.fabric.require().await.map_err(rejected)?;
     }
     let mut spec = container_spec(task);
-    // One that goes on with the files of an attempt before it is no new container.
-    let is_new = node.images.snapshot(&task.id).await.map_err(rejected)?.is_none();
     let snapshot = node.images.prepare_snapshot(&task.id, &image).await.map_err(rejected)?;
     let companion = |id: &str| match task.companions.iter().any(|one| one.task_id == id) {
         true => Ok(id.to_owned()),
         false => Err(Unshared::Elsewhere),
     };
-    let made = async {
-        let namespaces = container::namespaces(&spec, companion).map_err(rejected)?;
-        let ids = container::ids(node, &task.id, &spec, &namespaces).map_err(Refusal::Rejected)?;
-        let user = payloads::user(node, &spec, &image.config, &snapshot).await;
-        let sent = |used: &_| payloads::sent(node, used);
-        let given = payloads::give(node, task, &mut spec, (user, ids), &sent);
-        let files = given.map_err(Refusal::Rejected)?;
-        if is_new {
-            let filled = container::make_volumes(node, &task.id, &spec, &image.config, &snapshot);
-            filled.await.map_err(Refusal::Rejected)?;
-        }
-        Ok((namespaces, files))
-    };
-    let made: Result<_, Refusal> = made.await;
-    if is_new && made.is_err() {
-        // Else the next attempt would go on with it, and take its volumes for filled.
-        container::remove_layer(node, &task.id).await.map_err(rejected)?;
+    let namespaces = container::namespaces(&spec, companion).map_err(rejected)?;
+    let ids = container::ids(node, &task.id, &spec, &namespaces).map_err(Refusal::Rejected)?;
+    let user = payloads::user(node, &spec, &image.config, &snapshot).await;
+    let sent = |used: &_| payloads::sent(node, used);
+    let given = payloads::give(node, task, &mut spec, (user, ids), &sent);
+    let files = given.map_err(Refusal::Rejected)?;
+    // One that goes on with the files of an attempt before it is no new container, if that one has come so far.
+    if !snapshot.is_initialized() {
+        let made = container::make_volumes(node, &task.id, &spec, &image.config, &snapshot).await;
+        made.map_err(Refusal::Rejected)?;
+        snapshot.set_initialized().map_err(rejected)?;
     }
-    let (namespaces, files) = made?;
     let networks = interfaces.iter().map(|one| (&one.network, one.address));
     let mut place = Place::on(container::uts_name(&task.id, &spec), networks);
     (place.files, place.namespaces) = (files, namespaces);

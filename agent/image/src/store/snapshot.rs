@@ -23,6 +23,9 @@ const MAX_ID: usize = 128;
 /// Stands for the image of a build's command, which lasts no longer than the agent that runs it.
 const BUILD: &str = "build";
 
+/// An empty file beside a snapshot's folders.
+const INITIALIZED: &str = "initialized";
+
 /// The folders of one overlay mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
@@ -34,6 +37,23 @@ pub struct Snapshot {
     pub work: PathBuf,
     /// Nobody needs what is written after the host's end: a build's command is not gone on with then.
     pub is_volatile: bool,
+}
+
+impl Snapshot {
+    /// Notes that all is done that its container gets only once. That outlasts the agent, and a change of the snapshot's id.
+    ///
+    /// # Errors
+    /// There is no room.
+    pub fn set_initialized(&self) -> Result<(), ImageError> {
+        let mark = self.upper.with_file_name(INITIALIZED);
+        fs::write(&mark, "").map_err(|error| ImageError::io("create", &mark, error))
+    }
+
+    /// Whether [`Self::set_initialized`] has said so.
+    #[must_use]
+    pub fn is_initialized(&self) -> bool {
+        self.upper.with_file_name(INITIALIZED).exists()
+    }
 }
 
 /// What a snapshot stands on.
