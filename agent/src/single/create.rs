@@ -100,19 +100,16 @@ impl Singles {
         let record = single.record();
         if !record.config.as_ref().is_some_and(|config| config.auto_remove) {
             // Not on the way of the start: a disk takes its time.
-            let this = self.clone();
-            tokio::task::spawn_blocking(move || this.keep_for_good(&record));
+            let (this, single) = (self.clone(), single.clone());
+            tokio::task::spawn_blocking(move || this.keep_for_good(&single, &record));
         }
         Ok(single)
     }
 
-    fn keep_for_good(&self, record: &ContainerRecord) {
-        let single = lock(&self.shared.list).get(&record.id).cloned();
-        let is_forgotten = single.as_ref().map(|single| lock(&single.is_forgotten));
-        // Removed already, or about to come into the list.
-        if !is_forgotten.is_some_and(|is_forgotten| *is_forgotten)
-            && let Err(error) = self.shared.store.save_for_good(record)
-        {
+    fn keep_for_good(&self, single: &Single, record: &ContainerRecord) {
+        // Held until it is written: a record that comes after the removal would bring the container back.
+        let is_forgotten = lock(&single.is_forgotten);
+        if !*is_forgotten && let Err(error) = self.shared.store.save_for_good(record) {
             tracing::warn!(container.id = record.id, %error, "a power cut would lose the container");
         }
     }

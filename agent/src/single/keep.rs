@@ -59,7 +59,7 @@ fn unfinished(record: &ContainerRecord, is_up: bool) -> Option<Unfinished> {
     if record.restarting {
         Some(Unfinished::Restart)
     } else if is_up {
-        record.stopped_by_user.then_some(Unfinished::Stop)
+        record.stopping.then_some(Unfinished::Stop)
     } else if config.auto_remove && state.finished_at.is_some() {
         Some(Unfinished::Leaving)
     } else {

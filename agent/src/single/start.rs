@@ -88,8 +88,11 @@ impl Singles {
             return Ok(None);
         }
         *lock(&single.run) = Arc::default();
-        self.change(single, |record| record.stopped_by_user = false);
-        let console = self.start_once(single, attach, None).await?;
+        let was_stopped = single.record().stopped_by_user;
+        self.change(single, |record| (record.stopped_by_user, record.stopping) = (false, false));
+        let console = self.start_once(single, attach, None).await.inspect_err(|_| {
+            self.change(single, |record| record.stopped_by_user = was_stopped);
+        })?;
         self.change_state(single, |state| state.restart_count = 0);
         keep::spawn(self, single);
         Ok(console)

@@ -32,7 +32,7 @@ impl Singles {
     ) -> Result<(), SingleError> {
         let _busy = single.busy.lock().await;
         let was_up = single.is_up();
-        self.change(single, |record| record.stopped_by_user = true);
+        self.change(single, |record| (record.stopped_by_user, record.stopping) = (true, true));
         self.stop_now(single, grace, signal, Ending::Stop).await;
         if was_up {
             self.note(single, "stop", &[]);
@@ -94,7 +94,10 @@ impl Singles {
         }
         if is_end || is_between_runs {
             // As docker kill: an end that somebody wanted.
-            self.change(single, |record| record.stopped_by_user = true);
+            self.change(single, |record| {
+                record.stopped_by_user = true;
+                record.stopping |= number == Signal::SIGKILL as i32 || is_between_runs;
+            });
             single.run().end(Ending::Stop);
         }
         if is_between_runs {

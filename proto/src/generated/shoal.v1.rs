@@ -14587,6 +14587,10 @@ pub struct ContainerRecord {
     pub restarting: bool,
     #[prost(enumeration = "Removal", tag = "15")]
     pub removal: i32,
+    /// Somebody has asked for the end of this run, by force if need be: an agent that begins meanwhile goes on with
+    /// that. A signal alone may be outlived.
+    #[prost(bool, tag = "16")]
+    pub stopping: bool,
 }
 impl ::prost::Name for ContainerRecord {
     const NAME: &'static str = "ContainerRecord";

@@ -306,3 +306,39 @@ fn a_copy_into_a_container_ends_with_it() {
     assert!(!copy.wait().unwrap().success());
     assert_eq!(files(), 0);
 }
+
+#[test]
+fn the_next_agent_ends_none_that_has_outlived_a_signal_and_starts_none_that_was_stopped() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = start();
+    // A first process without a handler does not get it.
+    agent.must(&["run", "-d", "--name", "deaf", "--stop-timeout", "0", "busybox", "sleep", "1000"]);
+    agent.must(&["kill", "-s", "TERM", "deaf"]);
+    let needed = agent.file("needed", "");
+    let mount = format!("type=bind,src={needed},dst=/needed");
+    agent.must(&[
+        "run",
+        "-d",
+        "--name",
+        "stopped",
+        "--restart",
+        "unless-stopped",
+        "--mount",
+        &mount,
+        "busybox",
+        "sleep",
+        "1000",
+    ]);
+    agent.must(&["run", "-d", "--name", "back", "--restart", "always", "busybox", "sleep", "1000"]);
+    agent.must(&["stop", "-t", "0", "stopped", "back"]);
+    fs::remove_file(&needed).unwrap();
+    assert_ne!(agent.ctl(&["start", "stopped"]).code, 0);
+    fs::write(needed, "").unwrap();
+    agent.end("-9");
+    agent.restart();
+    until("it has gone through them", || state(&agent, "back"), |state| state == "running");
+    assert_eq!(["deaf", "stopped"].map(|name| state(&agent, name)), ["running", "exited"]);
+}
