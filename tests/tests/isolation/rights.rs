@@ -80,6 +80,11 @@ fn a_name_in_another_encoding_puts_nobody_into_roots_group() {
     let image =
         lab.image("latin", json!({}), |root| fs::write(root.join("etc/passwd"), users).unwrap());
     assert_eq!(lab.agent.must(&["run", "--rm", "-u", "1000", &image, "id", "-g"]), "1000\n");
+    let context = lab.agent.dir().join("context");
+    fs::create_dir(&context).unwrap();
+    fs::write(context.join("Dockerfile"), format!("FROM {image}\nCOPY --chown=app Dockerfile /"))
+        .unwrap();
+    lab.agent.must(&["build", "-q", context.to_str().unwrap()]);
 }
 
 #[test]

@@ -15,7 +15,8 @@ pub(super) fn find(text: &str, image: &Tree) -> io::Result<(u32, u32)> {
         (Ok(number), _) => (number, number),
         (_, "") => (0, 0),
         _ => {
-            let passwd = image.text(Path::new("etc/passwd"))?.unwrap_or_default();
+            let passwd = image.bytes(Path::new("etc/passwd"))?.unwrap_or_default();
+            let passwd = String::from_utf8_lossy(&passwd);
             let found = passwd.lines().find_map(|line| {
                 let mut fields = line.split(':');
                 let is_it = fields.next() == Some(user);
@@ -29,7 +30,8 @@ pub(super) fn find(text: &str, image: &Tree) -> io::Result<(u32, u32)> {
         None => own,
         Some((Ok(number), _)) => number,
         Some((_, group)) => {
-            let groups = image.text(Path::new("etc/group"))?.unwrap_or_default();
+            let groups = image.bytes(Path::new("etc/group"))?.unwrap_or_default();
+            let groups = String::from_utf8_lossy(&groups);
             let found = groups.lines().find_map(|line| {
                 let mut fields = line.split(':');
                 (fields.next() == Some(group)).then(|| fields.nth(1)?.parse().ok()).flatten()

@@ -130,6 +130,12 @@ impl Tree {
 
     /// A text; none when there is no such file.
     pub(super) fn text(&self, path: &Path) -> io::Result<Option<String>> {
+        let text = self.bytes(path)?.map(String::from_utf8).transpose();
+        text.map_err(|_| io::Error::other("it is not UTF-8"))
+    }
+
+    /// A text in any encoding.
+    pub(super) fn bytes(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
         let place = self.root()?.resolve(path, self, true)?;
         let Some(found) = place.found else { return Ok(None) };
         // To open a device may do something.
@@ -140,7 +146,7 @@ impl Tree {
         if file.take(MOST_TEXT + 1).read_to_end(&mut text)? as u64 > MOST_TEXT {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        String::from_utf8(text).map(Some).map_err(|_| io::Error::other("it is not UTF-8"))
+        Ok(Some(text))
     }
 }
 
