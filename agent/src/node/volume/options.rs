@@ -93,7 +93,8 @@ impl Volumes {
             if has_files() {
                 return Err(VolumeError::HasFiles { name, mount });
             }
-            if self.folder_holders.of(&name).iter().any(|one| one != holder) {
+            // One that had options before gets them back in a rollback, whose later tasks still run.
+            if !recorded.declared && self.folder_holders.of(&name).iter().any(|one| one != holder) {
                 return Err(VolumeError::Held { name, mount });
             }
         } else if !recorded.declared {
@@ -150,16 +151,17 @@ mod tests {
     }
 
     #[test]
-    fn only_who_has_its_own_folder_stands_against_options_also_after_the_agents_end() {
+    fn who_has_its_own_folder_stands_against_its_first_options_also_after_the_agents_end() {
         let dir = tempfile::tempdir().unwrap();
         let open = || Volumes::open(dir.path().join("volumes")).unwrap();
         let plain = Mount { volume: Some(VolumeOptions::default()), ..Mount::default() };
-        open().provide("data", &bound(dir.path()), "old").unwrap();
+        open().provide("data", &plain, "first").unwrap();
+        let bind = || open().provide("data", &bound(dir.path()), "second");
+        assert!(matches!(bind(), Err(VolumeError::Held { .. })));
+        open().release_others(&[].into());
+        bind().unwrap();
         open().provide("data", &plain, "updated").unwrap();
-        let roll_back = || open().provide("data", &bound(dir.path()), "back");
-        assert!(matches!(roll_back(), Err(VolumeError::Held { .. })));
-        open().release_others(&["old".to_owned()].into());
-        roll_back().unwrap();
+        bind().expect("a rollback");
     }
 
     #[test]
