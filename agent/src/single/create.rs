@@ -107,10 +107,17 @@ impl Singles {
     }
 
     fn keep_for_good(&self, single: &Single, record: &ContainerRecord) {
-        // Held until it is written: a record that comes after the removal would bring the container back.
-        let is_forgotten = lock(&single.is_forgotten);
-        if !*is_forgotten && let Err(error) = self.shared.store.save_for_good(record) {
+        // Not locked meanwhile: its start would wait for the disk.
+        let is_forgotten = || *lock(&single.is_forgotten);
+        if !is_forgotten()
+            && let Err(error) = self.shared.store.save_for_good(record)
+        {
             tracing::warn!(container.id = record.id, %error, "a power cut would lose the container");
+        }
+        if is_forgotten()
+            && let Err(error) = self.shared.store.remove(&record.id)
+        {
+            tracing::warn!(container.id = record.id, %error, "the next agent will find it again");
         }
     }
 

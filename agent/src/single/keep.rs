@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::time::system_time;
+use shoal_proto::time::{std_duration, system_time};
 use shoal_proto::v1::{
     ContainerRecord, ContainerRestart, ContainerStateInfo, ContainerStatus, Health, Removal,
 };
@@ -59,7 +59,7 @@ fn unfinished(record: &ContainerRecord, is_up: bool) -> Option<Unfinished> {
     if record.restarting {
         Some(Unfinished::Restart)
     } else if is_up {
-        record.stopping.then_some(Unfinished::Stop)
+        record.stopping.map(|_| Unfinished::Stop)
     } else if config.auto_remove && state.finished_at.is_some() {
         Some(Unfinished::Leaving)
     } else {
@@ -152,6 +152,8 @@ impl Singles {
 }
 
 async fn finish(singles: Singles, single: Arc<Single>, unfinished: Unfinished) {
+    let asked = single.record().stopping.unwrap_or_default();
+    let (grace, signal) = (asked.grace.as_ref().map(std_duration), asked.signal);
     let done = match unfinished {
         Unfinished::Removal { volumes } => {
             singles.remove(&single, true, volumes).await.map_err(|error| error.to_string())
@@ -161,7 +163,7 @@ async fn finish(singles: Singles, single: Arc<Single>, unfinished: Unfinished) {
             singles.remove(&single, false, true).await.map_err(|error| error.to_string())
         }
         Unfinished::Restart => {
-            let started = singles.restart(&single, None, None).await;
+            let started = singles.restart(&single, grace, signal).await;
             let config = single.record().config.unwrap_or_default();
             // Whoever wanted it has gone with the agent before.
             if started.is_err()
@@ -173,7 +175,7 @@ async fn finish(singles: Singles, single: Arc<Single>, unfinished: Unfinished) {
             started.map_err(|failure| failure.message)
         }
         Unfinished::Stop => {
-            singles.stop(&single, None, None).await.map_err(|error| error.to_string())
+            singles.stop(&single, grace, signal).await.map_err(|error| error.to_string())
         }
         Unfinished::Start => {
             singles.start(&single, None).await.map(drop).map_err(|failure| failure.message)

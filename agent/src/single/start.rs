@@ -65,7 +65,10 @@ impl Singles {
     ) -> Result<(), Failure> {
         let _busy = single.busy.lock().await;
         // An agent that begins meanwhile brings it up again.
-        self.change(single, |record| record.restarting = true);
+        self.change(single, |record| {
+            record.restarting = true;
+            record.stopping = Some(super::stop::pending(grace, signal));
+        });
         self.stop_now(single, grace, signal, Ending::Replace).await;
         let started = self.start_new(single, None).await;
         self.change(single, |record| record.restarting = false);
@@ -89,7 +92,7 @@ impl Singles {
         }
         *lock(&single.run) = Arc::default();
         let was_stopped = single.record().stopped_by_user;
-        self.change(single, |record| (record.stopped_by_user, record.stopping) = (false, false));
+        self.change(single, |record| (record.stopped_by_user, record.stopping) = (false, None));
         let console = self.start_once(single, attach, None).await.inspect_err(|_| {
             self.change(single, |record| record.stopped_by_user = was_stopped);
         })?;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use shoal_proto::v1::{ContainerRecord, ContainerStatus};
+use shoal_proto::time::proto_duration;
+use shoal_proto::v1::{ContainerRecord, ContainerStatus, PendingStop};
 use shoal_runtime::RuntimeError;
 use tokio::task::JoinSet;
 
@@ -21,6 +22,11 @@ fn image_signal(record: &ContainerRecord) -> Option<String> {
     value["config"]["StopSignal"].as_str().map(str::to_owned)
 }
 
+/// A stop, as the next agent is to go on with it.
+pub(super) fn pending(grace: Option<Duration>, signal: Option<i32>) -> PendingStop {
+    PendingStop { grace: grace.map(proto_duration), signal }
+}
+
 impl Singles {
     /// The stop signal, the grace time, then SIGKILL for everything. Waits until it has ended;
     /// fine when it has already.
@@ -32,7 +38,10 @@ impl Singles {
     ) -> Result<(), SingleError> {
         let _busy = single.busy.lock().await;
         let was_up = single.is_up();
-        self.change(single, |record| (record.stopped_by_user, record.stopping) = (true, true));
+        self.change(single, |record| {
+            record.stopped_by_user = true;
+            record.stopping = Some(pending(grace, signal));
+        });
         self.stop_now(single, grace, signal, Ending::Stop).await;
         if was_up {
             self.note(single, "stop", &[]);
@@ -96,7 +105,9 @@ impl Singles {
             // As docker kill: an end that somebody wanted.
             self.change(single, |record| {
                 record.stopped_by_user = true;
-                record.stopping |= number == Signal::SIGKILL as i32 || is_between_runs;
+                if number == Signal::SIGKILL as i32 || is_between_runs {
+                    record.stopping = Some(pending(Some(Duration::ZERO), None));
+                }
             });
             single.run().end(Ending::Stop);
         }

@@ -14589,8 +14589,8 @@ pub struct ContainerRecord {
     pub removal: i32,
     /// Somebody has asked for the end of this run, by force if need be: an agent that begins meanwhile goes on with
     /// that. A signal alone may be outlived.
-    #[prost(bool, tag = "16")]
-    pub stopping: bool,
+    #[prost(message, optional, tag = "16")]
+    pub stopping: ::core::option::Option<PendingStop>,
 }
 impl ::prost::Name for ContainerRecord {
     const NAME: &'static str = "ContainerRecord";
@@ -14600,6 +14600,24 @@ impl ::prost::Name for ContainerRecord {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ContainerRecord".into()
+    }
+}
+/// What is not given is the container's own.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PendingStop {
+    #[prost(message, optional, tag = "1")]
+    pub grace: ::core::option::Option<::prost_types::Duration>,
+    #[prost(int32, optional, tag = "2")]
+    pub signal: ::core::option::Option<i32>,
+}
+impl ::prost::Name for PendingStop {
+    const NAME: &'static str = "PendingStop";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PendingStop".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PendingStop".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

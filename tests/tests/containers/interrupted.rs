@@ -342,3 +342,35 @@ fn the_next_agent_ends_none_that_has_outlived_a_signal_and_starts_none_that_was_
     until("it has gone through them", || state(&agent, "back"), |state| state == "running");
     assert_eq!(["deaf", "stopped"].map(|name| state(&agent, name)), ["running", "exited"]);
 }
+
+#[test]
+fn a_stop_has_its_time_and_its_signal_from_the_next_agent_too() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = start();
+    let script = "trap 'echo asked' USR1; echo up; while :; do sleep 0.1; done";
+    agent.must(&[
+        "run",
+        "-d",
+        "--name",
+        "db",
+        "--stop-timeout",
+        "0",
+        "busybox",
+        "sh",
+        "-c",
+        script,
+    ]);
+    let has_said =
+        |agent: &Agent, all: &str| until(all, || agent.must(&["logs", "db"]), |log| log == all);
+    has_said(&agent, "up\n");
+    let stop = spawn(&agent, &["stop", "-t", "600", "-s", "USR1", "db"]);
+    has_said(&agent, "up\nasked\n");
+    agent.end("-9");
+    end(stop);
+    agent.restart();
+    has_said(&agent, "up\nasked\nasked\n");
+    agent.must(&["kill", "db"]);
+}
