@@ -488,3 +488,23 @@ fn a_disk_that_the_host_has_mounted_for_a_volume_stays() {
     assert_eq!(agent.must(&["run", "--rm", "-v", "disk:/d", "busybox", "cat", "/d/file"]), "kept");
     assert!(disk.0.join("file").exists());
 }
+
+#[test]
+fn a_copy_of_an_ended_container_finds_a_volume_in_a_tmpfs() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let mounts = ["-v", "/app", "--tmpfs", "/app/tmp", "-v", "/app/tmp/in", "busybox"];
+    let file = agent.file("given", "");
+    for users in ["host", "remapped"] {
+        let run = ["run", "--name", "job", "--userns", users];
+        agent.must(&[&run[..], &mounts, &["touch", "/app/tmp/in/kept"]].concat());
+        assert!(agent.must(&["cp", "job:/app", "-"]).contains("app/tmp/in/kept"));
+        agent.must(&["cp", &file, "job:/app/tmp/in"]);
+        agent.ends(1, &["cp", &file, "job:/app/tmp"]);
+        agent.must(&["rm", "-v", "job"]);
+    }
+}

@@ -297,15 +297,20 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<f
     let root = mount_root(at, &files.rootfs, at, files.users.zip(handle))?;
     let targets = files.mounts.iter().map(Mount::destination);
     let mut nesting = Nesting::of(targets.cloned());
+    let mut in_memory = Vec::new();
     for mount in &files.mounts {
         match bind(&root, &mut nesting, mount, handle) {
-            // Its place is missing in a folder that can only be read, or in a tmpfs, where none is made.
+            // Its place is missing in a folder that can only be read, where none is made.
             Err(error)
                 if matches!(error.raw_os_error(), Some(libc::EROFS | libc::EXDEV))
                     || NotMade::is(&error) => {}
-            bound => bound
-                .map_err(|error| format!("mount {}: {error}", mount.destination().display()))?,
+            Err(error) => return Err(format!("mount {}: {error}", mount.destination().display())),
+            Ok(tmpfs) => in_memory.extend(tmpfs),
         }
+    }
+    for tmpfs in in_memory {
+        sys::restrict_mount(tmpfs.as_fd(), MsFlags::MS_RDONLY, false)
+            .map_err(|error| error.to_string())?;
     }
     for path in &files.covered {
         hide(&root, &nesting, path).map_err(|error| format!("hide {}: {error}", path.display()))?;

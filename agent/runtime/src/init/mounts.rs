@@ -21,6 +21,7 @@ use nix::sys::stat::{Mode, SFlag, fstat, makedev, mkdirat, mknodat, umask};
 use nix::unistd::symlinkat;
 use oci_spec::runtime::{LinuxDevice, LinuxDeviceType, Mount};
 use rustix::fs::{OFlags, ResolveFlags};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use shoal_files::Folder;
 
 use super::mount_options::Options;
@@ -228,19 +229,24 @@ pub(super) fn is_folder(opened: &OwnedFd) -> io::Result<bool> {
     Ok(fstat(opened)?.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits())
 }
 
-/// Shows a file or folder of the host's below the root of a container that does not run. A tmpfs has nothing then, and
-/// takes nothing.
+/// Shows a file or folder of the host's below the root of a container that does not run. A tmpfs has nothing then but the
+/// places of further mounts: it is returned, to be made read-only after those.
 pub(crate) fn bind(
     root: &Root,
     nesting: &mut Nesting,
     entry: &Mount,
     user: Option<BorrowedFd<'_>>,
-) -> io::Result<()> {
-    if entry.typ().as_deref() == Some("tmpfs") {
-        let (target, kind) = (place(root, nesting, entry.destination(), false)?.0, Some("tmpfs"));
-        return Ok(mount(kind, &by_fd(&target), kind, MsFlags::MS_RDONLY, NONE)?);
+) -> io::Result<Option<OwnedFd>> {
+    if entry.typ().as_deref() != Some("tmpfs") {
+        return attach(root, nesting, entry, &clone_source(entry)?, user).map(|()| None);
     }
-    attach(root, nesting, entry, &clone_source(entry)?, user)
+    let (target, place) = place(root, nesting, entry.destination(), false)?;
+    let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_create(&context)?;
+    let tree = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
+    attach_mount(tree.as_fd(), target.as_fd())?;
+    nesting.add_own(entry.destination(), place, tree.try_clone()?, false);
+    Ok(Some(tree))
 }
 
 fn attach(
