@@ -80,7 +80,7 @@ impl Written {
 
     /// What has to be added to the other. A folder that would have too many guarded parts there, or too long a one, is guarded as a whole.
     #[must_use]
-    pub fn without(&self, other: &Self) -> Self {
+    pub fn additions_to(&self, other: &Self) -> Self {
         let mut guarded = BTreeSet::new();
         for part in self.guarded.difference(&other.guarded) {
             let is_full = |folder: &&Path| {
@@ -142,13 +142,13 @@ mod tests {
         let mut list = Written::default();
         for start in 0..5 {
             let guarded = (0..100).map(|part| format!("/srv/{start}/{part}").into()).collect();
-            list.extend(Written { folders: ["/srv".into()].into(), guarded }.without(&list));
+            list.extend(Written { folders: ["/srv".into()].into(), guarded }.additions_to(&list));
             let lets_lead = |place| list.lets_lead(Path::new("/srv/link"), Path::new(place));
             assert_eq!(lets_lead("/srv/4/99"), start == 0);
         }
         assert_eq!(list.guarded.len(), MOST_PARTS + 1);
         let guarded = [Path::new("/opt").join("a".repeat(LONGEST_PART))].into();
-        let new = Written { folders: ["/opt".into()].into(), guarded }.without(&list);
+        let new = Written { folders: ["/opt".into()].into(), guarded }.additions_to(&list);
         assert_eq!(new.guarded, new.folders);
     }
 
@@ -167,6 +167,6 @@ mod tests {
         };
         let bytes = [&of("/srv/one").encode()[..7], &of("/srv/two").encode()].concat();
         let read = Written::decode(&bytes);
-        assert_eq!(of("/srv/two").without(&read), Written::default());
+        assert_eq!(of("/srv/two").additions_to(&read), Written::default());
     }
 }

@@ -30,6 +30,7 @@ pub(crate) use anonymous::is_by_name;
 use anonymous::{TARGET, is_anonymous};
 use holders::Holders;
 use mounted::{Mounts, detach};
+use options::asked_options;
 
 const LABELS: &str = "labels.json";
 /// What a folder is called whose volume is gone and whose files are not yet.
@@ -215,13 +216,12 @@ impl Volumes {
         if let Some(wanted) = mount.volume.as_ref().filter(|wanted| !wanted.labels.is_empty()) {
             self.write(name, LABELS, &wanted.labels)?;
         }
-        let (source, is_renewed) = match mount.volume.as_ref().filter(|wanted| !wanted.labels_alone)
-        {
+        let (source, is_renewed) = match asked_options(mount) {
             Some(wanted) => self.declare(name, &wanted.options, holder)?,
             None => (self.source(name)?, false),
         };
         if source.kind == Kind::Folder {
-            // On a full disk he may be who comes to make room.
+            // A full disk must not keep out the container that comes to make room.
             let _ = self.folder_holders.add(name, holder);
         }
         Ok((source, is_renewed))

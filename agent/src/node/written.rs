@@ -48,7 +48,7 @@ impl WrittenFolders {
             return Ok(());
         }
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = wanted.without(&known.written);
+        let new = wanted.additions_to(&known.written);
         if new.count() == 0 {
             return Ok(());
         }

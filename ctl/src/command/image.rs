@@ -82,7 +82,7 @@ pub(crate) struct Rm {
     /// The images, by name, digest or id
     #[arg(required = true)]
     images: Vec<String>,
-    /// Also when it has several names, or containers use it; what is not there is told, but no failure
+    /// Also when it has several names, or containers use it (a task's image loses only its names); what is not there is told, but no failure
     #[arg(short, long)]
     force: bool,
 }

@@ -101,7 +101,7 @@ impl Volumes {
         for name in self.owned_by(from)? {
             let own = format!("{to}{}", &name[name.len() - PLACE - 1..]);
             if name == own {
-                // It has made it and was forgotten, and a restore has brought it back.
+                // A restore has brought back the task that made the volume; its note went when it was forgotten.
                 self.write_user(&name, to, "")?;
             } else if self.inherited(&own).is_none() && !self.folder(&own).exists() {
                 // First, so that no link leads to what may go.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
-use shoal_proto::v1::Mount;
+use shoal_proto::v1::{Mount, VolumeOptions};
 use shoal_proto::volume::{self, Kind, Source};
 
 use super::{VolumeError, Volumes};
@@ -52,7 +52,7 @@ impl Volumes {
     /// Whether it is made of a folder of the host's, or will be when it is provided for the mount.
     pub(crate) fn is_to_be_bound(&self, name: &str, mount: &Mount) -> bool {
         let recorded = self.recorded(name).unwrap_or_default();
-        let options = match mount.volume.as_ref().filter(|wanted| !wanted.labels_alone) {
+        let options = match asked_options(mount) {
             Some(wanted) if recorded.declared || recorded.options.is_empty() => &wanted.options,
             _ => &recorded.options,
         };
@@ -65,7 +65,7 @@ impl Volumes {
     /// To provide it for that mount would give it other options.
     pub(crate) fn check_unchanged(&self, name: &str, mount: &Mount) -> Result<(), VolumeError> {
         let recorded = self.recorded(name)?;
-        match mount.volume.as_ref().filter(|wanted| !wanted.labels_alone) {
+        match asked_options(mount) {
             Some(wanted) if recorded.declared && wanted.options != recorded.options => {
                 Err(VolumeError::Changed(name.to_owned()))
             }
@@ -127,6 +127,11 @@ impl Volumes {
     }
 }
 
+/// None where a mount takes its volume as it is.
+pub(super) fn asked_options(mount: &Mount) -> Option<&VolumeOptions> {
+    mount.volume.as_ref().filter(|wanted| !wanted.labels_alone)
+}
+
 /// What such a volume is made of.
 pub(super) fn parse(name: &str, options: &BTreeMap<String, String>) -> Result<Source, VolumeError> {
     let wrong = |error| VolumeError::Options { name: name.to_owned(), error };
@@ -136,8 +141,6 @@ pub(super) fn parse(name: &str, options: &BTreeMap<String, String>) -> Result<So
 #[cfg(test)]
 mod tests {
     use std::path::Path;
-
-    use shoal_proto::v1::VolumeOptions;
 
     use super::*;
 
