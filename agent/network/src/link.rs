@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use futures_util::TryStreamExt;
 use ipnet::{IpNet, Ipv4Net};
@@ -10,7 +11,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::SockaddrStorage;
 use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressScope};
-use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo};
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, State};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
 };
@@ -57,21 +58,39 @@ pub(crate) async fn set_up(handle: &Handle, index: u32, device: &str) -> Result<
     handle.link().set(up).execute().await.map_err(NetworkError::netlink(what))
 }
 
+/// Waits until a device that has just got its carrier sends: it drops everything until the kernel's link watch has come
+/// to it. From Linux 6.8 on, the question itself sees to that. Gives up without an error, since a container may take its
+/// end of a link down.
+pub(crate) async fn await_operational(handle: &Handle, device: &str) -> Result<(), NetworkError> {
+    /// The link watch lets up to a second pass.
+    const PATIENCE: Duration = Duration::from_secs(2);
+    let begin = Instant::now();
+    while begin.elapsed() < PATIENCE {
+        if attributes(handle, device).await?.contains(&LinkAttribute::OperState(State::Up)) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    Ok(())
+}
+
+async fn attributes(handle: &Handle, device: &str) -> Result<Vec<LinkAttribute>, NetworkError> {
+    let what = NetworkError::netlink(format!("look at device {device}"));
+    let mut found = handle.link().get().match_name(device.to_owned()).execute();
+    Ok(found.try_next().await.map_err(what)?.map(|message| message.attributes).unwrap_or_default())
+}
+
 /// The largest packets of the device that has an address; as Ethernet has it where none has.
 pub(crate) async fn mtu_of(handle: &Handle, address: Ipv4Addr) -> Result<u32, NetworkError> {
     const ETHERNET: u32 = 1500;
     // Loopback has larger ones than anything behind it.
     const JUMBO: u32 = 9000;
     let Some(device) = device_of(address)? else { return Ok(ETHERNET) };
-    let what = NetworkError::netlink(format!("look at device {device}"));
-    let mut found = handle.link().get().match_name(device).execute();
-    let message = found.try_next().await.map_err(what)?;
-    let mtu = message.into_iter().flat_map(|message| message.attributes).find_map(|attribute| {
-        match attribute {
+    let mtu =
+        attributes(handle, &device).await?.into_iter().find_map(|attribute| match attribute {
             LinkAttribute::Mtu(mtu) => Some(mtu),
             _ => None,
-        }
-    });
+        });
     Ok(mtu.unwrap_or(ETHERNET).min(JUMBO))
 }
 

@@ -166,7 +166,11 @@ impl Engine {
         for gone in &plan.gone {
             link::delete(&self.shared.netlink, &gone.outer).await?;
         }
-        veth::set_up_inside(namespace, plan.interfaces.clone()).await
+        veth::set_up_inside(namespace, plan.interfaces.clone()).await?;
+        for made in &plan.new {
+            link::await_operational(&self.shared.netlink, &made.outer).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn record(&self, container: &str) -> PathBuf {

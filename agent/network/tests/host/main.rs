@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
+mod attached;
 mod balancing;
 mod crowded;
 mod flooded;
@@ -17,7 +18,8 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 27] = [
+const TESTS: [(&str, fn()); 28] = [
+    ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
     (
         "balancing::services_lead_to_their_endpoints_alike",
         balancing::services_lead_to_their_endpoints_alike,
