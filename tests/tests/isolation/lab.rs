@@ -59,6 +59,14 @@ impl Lab {
         self.host().join(name).to_str().unwrap().to_owned()
     }
 
+    /// A folder of the host's that containers are given, with these in it.
+    pub(crate) fn share(&self, folders: &[&str]) -> (PathBuf, String) {
+        let share = self.agent.dir().join("share");
+        folders.iter().for_each(|folder| fs::create_dir_all(share.join(folder)).unwrap());
+        let text = share.display().to_string();
+        (share, text)
+    }
+
     /// A file in it whose text nobody else knows.
     pub(crate) fn flag(&self) -> String {
         self.on_host("flag")
@@ -201,4 +209,10 @@ impl Lab {
         };
         assert!(wrong.is_empty(), "{words}: {wrong:#?}");
     }
+}
+
+/// In a folder's place.
+pub(crate) fn put_link(target: impl AsRef<Path>, at: PathBuf) {
+    fs::remove_dir_all(&at).unwrap();
+    std::os::unix::fs::symlink(target, at).unwrap();
 }

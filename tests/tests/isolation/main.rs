@@ -15,4 +15,6 @@ mod magic;
 mod procfs;
 mod rights;
 mod sources;
+mod targets;
 mod volumes;
+mod written;
