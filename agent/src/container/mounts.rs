@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
 use std::path::{Component, Path, PathBuf};
 
+use nix::libc::PATH_MAX;
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use rustix::fs::FileType;
@@ -72,6 +73,9 @@ fn target(text: &str) -> Result<PathBuf, String> {
     match clean(Path::new(text)) {
         target if target == Path::new("/") => {
             Err(format!("mount target {:?} is the root itself", excerpt(text)))
+        }
+        target if target.as_os_str().len() >= PATH_MAX as usize => {
+            Err(format!("mount target {:?} is longer than a path can be", excerpt(text)))
         }
         target => Ok(target),
     }
@@ -381,6 +385,7 @@ mod tests {
         };
         assert_eq!(shown(&twice, &[]), Err::<Vec<_>, _>("two mounts at /x".to_owned()));
         assert!(shown(&ContainerSpec::default(), &["data"]).is_err());
+        assert!(shown(&ContainerSpec::default(), &[&"/a".repeat(2048)]).is_err());
     }
 
     #[test]
