@@ -88,6 +88,16 @@ fn a_name_in_another_encoding_puts_nobody_into_roots_group() {
 }
 
 #[test]
+fn it_is_said_why_a_file_of_users_does_not_count() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["etc"]);
+    fs::write(share.join("etc/users"), "app:x:1000:1000::/:/bin/sh\n").unwrap();
+    std::os::unix::fs::symlink("users", share.join("etc/passwd")).unwrap();
+    let said = lab.run(&["-u", "app", "-v", &format!("{text}/etc:/etc")], &["true"]).stderr;
+    assert!(said.contains("/etc/passwd does not count: a link"), "{said}");
+}
+
+#[test]
 fn the_terminal_of_an_exec_is_its_users() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     for users in ["host", "remapped"] {

@@ -1,5 +1,7 @@
 //! Users and groups by name, from the container's own /etc/passwd and /etc/group.
 
+use std::io;
+
 use oci_spec::runtime::Mount;
 use shoal_files::excerpt::excerpt;
 
@@ -27,9 +29,30 @@ pub(crate) fn resolve(
     additional: &[String],
 ) -> Result<Identity, String> {
     let mounts: Vec<_> = mounts.iter().map(|mount| mount.destination().as_path()).collect();
-    let passwd = root.read("/etc/passwd", &mounts).unwrap_or_default();
-    let group = root.read("/etc/group", &mounts).unwrap_or_default();
-    resolve_in(&passwd, &group, text, additional)
+    let mut ignored = String::new();
+    let mut read = |path| match root.read(path, &mounts) {
+        Ok(text) => Ok(text),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => {
+            let why = why_ignored(&error).ok_or_else(|| format!("read {path}: {error}"))?;
+            ignored += &format!("; {path} does not count: {why}");
+            Ok::<_, String>(String::new())
+        }
+    };
+    let (passwd, group) = (read("/etc/passwd")?, read("/etc/group")?);
+    resolve_in(&passwd, &group, text, additional).map_err(|error| error + &ignored)
+}
+
+/// Whatever a container puts in a file's place keeps no exec out. None: the host has failed, and the user would be in
+/// root's group for that alone.
+fn why_ignored(error: &io::Error) -> Option<&'static str> {
+    match error.raw_os_error() {
+        Some(libc::EIO | libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ESTALE) => None,
+        _ if error.kind() == io::ErrorKind::OutOfMemory => None,
+        Some(libc::ELOOP | libc::EXDEV) => Some("a link on the way to it is not followed"),
+        _ if error.kind() == io::ErrorKind::PermissionDenied => Some("not everybody may read it"),
+        _ => Some("it is no plain file, or too large"),
+    }
 }
 
 fn resolve_in(
@@ -52,7 +75,7 @@ fn resolve_in(
         (Some(found), _) => found,
         (None, Some(uid)) => ("", uid, 0, "/"),
         (None, None) => {
-            return Err(format!("no user {:?} in the image's /etc/passwd", excerpt(user)));
+            return Err(format!("no user {:?} in the container's /etc/passwd", excerpt(user)));
         }
     };
     let gid = match wanted_group {
@@ -97,7 +120,7 @@ fn group_id(file: &str, wanted: &str) -> Result<u32, String> {
         let mut fields = line.split(':');
         (fields.next()? == wanted).then(|| fields.nth(1)?.parse().ok()).flatten()
     });
-    named.ok_or_else(|| format!("no group {:?} in the image's /etc/group", excerpt(wanted)))
+    named.ok_or_else(|| format!("no group {:?} in the container's /etc/group", excerpt(wanted)))
 }
 
 fn member_of(file: &str, user: &str) -> Vec<u32> {
@@ -149,6 +172,12 @@ mod tests {
         }
         assert!(resolve_in(PASSWD, GROUP, "1", &[none]).is_err());
         assert_eq!(resolve_in(PASSWD, GROUP, "2147483647", &[]).unwrap().uid, HIGHEST_ID);
+    }
+
+    #[test]
+    fn a_file_that_the_host_fails_to_read_is_not_taken_for_empty() {
+        let is_ignored = |errno| why_ignored(&io::Error::from_raw_os_error(errno)).is_some();
+        assert_eq!([libc::EIO, libc::EMFILE, libc::ENOTDIR].map(is_ignored), [false, false, true]);
     }
 
     #[test]
