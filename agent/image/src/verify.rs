@@ -36,7 +36,12 @@ impl ImageStore {
             let mut damages = Vec::new();
             let mut seen = std::collections::BTreeSet::new();
             for (id, record) in images {
-                let _lease = Lease::new(store, record.layers.clone());
+                let parts = record.layers.iter().chain(&record.documents).chain([&id]);
+                let _lease = Lease::new(store, parts.cloned().collect());
+                // It may have gone since, to make room for the look at another.
+                if !store.catalog.current().images.contains_key(&id) {
+                    continue;
+                }
                 let mut found = Vec::new();
                 for document in record.documents.iter().chain([&id]) {
                     let bytes = store.content.read_blob(document);
