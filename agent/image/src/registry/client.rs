@@ -32,7 +32,7 @@ pub(super) const SILENCE: Duration = Duration::from_secs(60);
 /// the node's few downloads.
 pub(super) const SLOWEST: u64 = 16 << 10;
 /// Redirects of one request, as in Go.
-const REDIRECTS: usize = 10;
+pub(super) const REDIRECTS: usize = 10;
 
 /// What is asked of a server.
 #[derive(Default)]
@@ -218,7 +218,8 @@ impl Client {
     }
 }
 
-fn builder(trust: &Trust) -> Result<reqwest::ClientBuilder, RegistryError> {
+/// For a client that follows no redirect by itself.
+pub(super) fn builder(trust: &Trust) -> Result<reqwest::ClientBuilder, RegistryError> {
     Ok(reqwest::Client::builder()
         .use_preconfigured_tls(tls::config(trust)?)
         .http1_only()
@@ -289,7 +290,7 @@ impl Pace {
     }
 }
 
-fn is_redirect(response: &reqwest::Response) -> bool {
+pub(super) fn is_redirect(response: &reqwest::Response) -> bool {
     // The others ask for other methods or for nothing (RFC 9110, 15.4).
     matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308)
 }
