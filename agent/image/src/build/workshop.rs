@@ -136,7 +136,8 @@ fn end_workers(folder: &Path) -> bool {
     let mut found = false;
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let place = entry.path().join("cwd");
-        let works_here = || fs::read_link(&place).is_ok_and(|place| place.starts_with(folder));
+        let is_here = || fs::read_link(&place).is_ok_and(|place| place.starts_with(folder));
+        let works_here = || is_here() && (!is_root() || has_gits_group(&entry.path()));
         let name = entry.file_name();
         let number = name.to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
         let Some(number) = number.filter(|_| works_here()) else { continue };
@@ -150,6 +151,12 @@ fn end_workers(folder: &Path) -> bool {
         }
     }
     found
+}
+
+/// A path alone does not tell git: any login can give that name to a folder in the host's `/tmp`, whoever is in it.
+fn has_gits_group(process: &Path) -> bool {
+    let status = fs::read(process.join("status")).unwrap_or_default();
+    String::from_utf8_lossy(&status).contains(&format!("\nGid:\t{GROUP}\t"))
 }
 
 #[cfg(test)]
@@ -168,6 +175,22 @@ mod tests {
         clear_all(all.path());
         assert_eq!(git.wait().await.unwrap().signal(), Some(9));
         assert!(fs::read_dir(all.path()).unwrap().next().is_none());
+    }
+
+    #[tokio::test]
+    async fn nobody_is_ended_for_being_in_a_folder_of_the_same_name() {
+        if !is_root() {
+            return;
+        }
+        let all = tempfile::tempdir().unwrap();
+        let workshop = Workshop::new(all.path()).unwrap();
+        let namesake = seen(&workshop.folder);
+        fs::create_dir(&namesake).unwrap();
+        let other =
+            Command::new("sleep").arg("1000").current_dir(&namesake).kill_on_drop(true).spawn();
+        drop(workshop);
+        fs::remove_dir(namesake).unwrap();
+        assert_eq!(other.unwrap().try_wait().unwrap(), None);
     }
 
     #[tokio::test]
