@@ -24,7 +24,7 @@ use super::refusal::Refusal;
 const WINDOW: Duration = Duration::from_secs(60);
 /// The longest wait for one's turn.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Who goes on trying while he waits has so many times his tries, before those wait too whose logins from there are known.
+/// Who goes on trying has so many times his tries, before logins that are known from there are checked like any other.
 const PERSISTENCE: u32 = 10;
 /// Suspects, and logins, that are remembered.
 const MOST: usize = 4096;
@@ -82,6 +82,8 @@ pub(super) struct Users {
     /// By where they have come from.
     right: Mutex<BTreeMap<Vec<Suspect>, Logins>>,
     wrong: Arc<Wrong>,
+    /// Those that were looked for among the right ones in vain.
+    unknown: Wrong,
     turn: Arc<Semaphore>,
 }
 
@@ -109,6 +111,7 @@ impl Users {
             key: key.expect("the system has randomness"),
             right: Mutex::default(),
             wrong: Arc::default(),
+            unknown: Wrong::default(),
             turn: Arc::new(Semaphore::new(1)),
         }
     }
@@ -120,20 +123,13 @@ impl Users {
         from: Vec<Suspect>,
     ) -> Result<User, Refusal> {
         let kept = store.newest_payload(PayloadKind::RegistryUser, &login.name);
-        self.wrong.look(&from, PERSISTENCE)?;
         let whole = format!("{}:{}", login.name, login.password);
         let mark = hmac::sign(&self.key, whole.as_bytes()).as_ref().to_vec();
-        let known = lock(&self.right).get(&from).map(|logins| logins.get(&mark).copied());
-        if kept.is_none_or(|kept| known != Some(Some(kept.id))) {
+        if !self.is_known(&from, &mark, kept.map(|kept| kept.id)) {
             let mut suspects = from.clone();
             // Of a name that is longer than any, the beginning does.
             suspects.push(Suspect::User(login.name.chars().take(100).collect()));
-            if let Err(barred) = self.wrong.look(&suspects, 1) {
-                if known.is_some() {
-                    self.wrong.note(from);
-                }
-                return Err(barred);
-            }
+            self.wrong.look(&suspects, 1)?;
             let text = kept.and_then(|kept| String::from_utf8(kept.data.to_vec()).ok());
             let is_right = self.verify(login.password, text, suspects).await?;
             let kept = kept.filter(|_| is_right).ok_or(Refusal::WrongLogin)?;
@@ -149,6 +145,19 @@ impl Users {
             _ => Right::Pull,
         };
         Ok(User { name: login.name, right })
+    }
+
+    /// Whether a login has been right from there for this version of its password. Who gets no answer at once has learnt
+    /// that it is not, and need not stay for his turn: so that is counted here.
+    fn is_known(&self, from: &[Suspect], mark: &[u8], version: Option<PayloadId>) -> bool {
+        let right = lock(&self.right);
+        let logins = right.get(from).filter(|_| self.unknown.look(from, PERSISTENCE).is_ok());
+        let Some(logins) = logins else { return false };
+        let is_known = version.is_some() && logins.get(mark) == version.as_ref();
+        if !is_known {
+            self.unknown.note(from.to_vec());
+        }
+        is_known
     }
 
     /// It keeps its turn, and counts, also where who has asked hangs up.
@@ -249,6 +258,21 @@ mod tests {
         let _ = users.check(&store, login, vec![thief.clone()]).now_or_never();
         let _turn = users.turn.acquire().await.unwrap();
         assert_eq!(lock(&users.wrong.0).get(&thief).map(|(count, _)| *count), Some(1));
+    }
+
+    #[tokio::test]
+    async fn who_does_not_stay_for_his_turn_has_tried_all_the_same() {
+        let (users, store) = (Users::new(), Store::default());
+        let (from, version) =
+            (vec![Suspect::Address([127, 0, 0, 1].into())], PayloadId::from_bits(1));
+        lock(&users.right).insert(from.clone(), [(b"mark".to_vec(), version)].into());
+        let _turn = users.turn.acquire().await.unwrap();
+        for guess in 0..100 {
+            assert!(users.is_known(&from, b"mark", Some(version)));
+            let login = Login { name: "ann".to_owned(), password: guess.to_string() };
+            assert!(users.check(&store, login, from.clone()).now_or_never().is_none());
+        }
+        assert!(!users.is_known(&from, b"mark", Some(version)));
     }
 
     /// As a node's certificate in wrong hands can.
