@@ -88,14 +88,13 @@ impl Room {
     }
 }
 
-/// The bytes that are missing until a folder's disk takes so many more, and as much again as stays free: then
-/// images begin to go.
+/// The bytes that are missing until a folder's disk has twice as much as stays free: below that, images begin to go.
 ///
 /// # Errors
 /// The disk can't be asked.
-pub fn missing(folder: &Path, bytes: u64) -> io::Result<u64> {
+pub fn missing(folder: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(folder)?;
-    let wanted = bytes.saturating_add(2 * reserve(&disk));
+    let wanted = 2 * reserve(&disk);
     Ok(wanted.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize)))
 }
 

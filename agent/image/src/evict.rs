@@ -32,13 +32,13 @@ impl ImageStore {
     ///
     /// When the disk can't be looked at, or the index can't be written.
     pub async fn make_room(&self) -> Result<Pruned, ImageError> {
-        self.inner.make_room(0).await
+        self.inner.make_room().await
     }
 }
 
 impl Inner {
-    /// The same, until there is room for so many bytes more. Returns when the disk has them back.
-    pub(crate) async fn make_room(self: &Arc<Self>, bytes: u64) -> Result<Pruned, ImageError> {
+    /// The same. Returns when the disk has their room back.
+    pub(crate) async fn make_room(self: &Arc<Self>) -> Result<Pruned, ImageError> {
         // Who comes second finds the room that was made.
         let _turn = self.evictions.lock().await;
         let look = move |store: &Arc<Self>| {
@@ -46,7 +46,7 @@ impl Inner {
                 store.collect();
             }
             let root = store.content.layout().root();
-            let wanted = missing(root, bytes);
+            let wanted = missing(root);
             let wanted = wanted.map_err(|error| ImageError::io("look at", root, error))?;
             if wanted == 0 {
                 return Ok((0, 0, Vec::new()));
@@ -81,7 +81,7 @@ impl Inner {
             let (own, runtime) = (Arc::downgrade(&store), Handle::current());
             let relief = move || {
                 let Some(store) = own.upgrade() else { return false };
-                let made = runtime.block_on(store.make_room(0));
+                let made = runtime.block_on(store.make_room());
                 made.is_ok_and(|made| made.freed > 0)
             };
             with_relief(Arc::new(relief), || work(&store))

@@ -84,8 +84,8 @@ impl ImageStore {
 const TRIES: usize = 3;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The shared work. Returns the image's id. Done once more when the disk was full and images that nobody uses
-/// have made room.
+/// The shared work. Returns the image's id. Layers get their room as they come, since their sizes are the registry's word;
+/// it is done once more where the disk was too full even to begin.
 async fn pull_with_room(
     store: Arc<Inner>,
     reference: Reference,
@@ -106,15 +106,10 @@ async fn pull_with_room(
         pulled = once().await;
     }
     match pulled {
-        Err(ImageError::DiskFull { path }) => {
-            let packed: u64 =
-                board.rows.get().into_iter().flatten().map(Row::total).fold(0, u64::saturating_add);
-            // Kept as it came, and unpacked, which is three times as much as a rule.
-            match store.make_room(packed.saturating_mul(4)).await?.freed {
-                0 => Err(ImageError::DiskFull { path }),
-                _ => once().await,
-            }
-        }
+        Err(ImageError::DiskFull { path }) => match store.make_room().await?.freed {
+            0 => Err(ImageError::DiskFull { path }),
+            _ => once().await,
+        },
         result => result,
     }
 }
@@ -169,7 +164,7 @@ async fn pull(
     let wanted = plan.manifest.layers.iter().zip(&diff_ids).zip(rows);
     let queue = Arc::default();
     let fetched = try_join_all(wanted.map(|((blob, diff_id), row)| {
-        layer::fetch(&store, &supply, &queue, &name, blob, diff_id, row)
+        layer::fetch(&store, &supply, &queue, &reference, blob, diff_id, row)
     }))
     .await;
     if matches!(fetched, Err(ImageError::DiskFull { .. })) {

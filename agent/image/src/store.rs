@@ -60,8 +60,9 @@ use steps::Steps;
 /// Pulls under way, by reference, platform and logins; each ends with an image's id.
 type Pulls = Flights<(String, Platform, Logins), Result<Digest, ImageError>, Board>;
 
-/// Layers under way, by diff id and blob; each ends with the layer in the store.
-type Layers = Flights<(Digest, Digest), Result<(), IntakeError>, Counter>;
+/// Layers under way, by registry, diff id and blob; each ends with the layer in the store. Any registry can name another's
+/// layer, and take for ever to send it.
+type Layers = Flights<(String, Digest, Digest), Result<(), IntakeError>, Counter>;
 
 /// The images of one node. Cheap to clone; all clones are one store.
 #[derive(Clone)]

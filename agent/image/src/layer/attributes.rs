@@ -87,6 +87,8 @@ fn kept(entry: &Entry) -> impl Iterator<Item = (&[u8], &[u8])> {
 fn tolerate(result: rustix::io::Result<()>) -> io::Result<()> {
     match result {
         Err(Errno::NOTSUP | Errno::PERM) | Ok(()) => Ok(()),
+        // The disk has just been looked at: ext4 says so of more than a block of them (xattr(7)).
+        Err(Errno::NOSPC) => Err(io::Error::other("there is no room for its extended attributes")),
         Err(error) => Err(error.into()),
     }
 }

@@ -11,6 +11,7 @@ use crate::intake::{IntakeError, receive};
 use crate::layer::{Expected, Feed, LayerError};
 use crate::manifest::Blob;
 use crate::progress::{Counter, LayerState, Row};
+use crate::reference::Reference;
 use crate::store::{Inner, Lease};
 use crate::supply::{MOST_SPOILT, Supply};
 
@@ -25,7 +26,7 @@ pub(super) async fn fetch(
     store: &Arc<Inner>,
     supply: &Arc<Supply>,
     queue: &Arc<Queue>,
-    image: &str,
+    image: &Reference,
     blob: &Blob,
     diff_id: &Digest,
     row: &Row,
@@ -36,7 +37,7 @@ pub(super) async fn fetch(
             row.counter().set(LayerState::Exists);
             return Ok(());
         }
-        let key = (diff_id.clone(), blob.digest.clone());
+        let key = (image.registry().to_owned(), diff_id.clone(), blob.digest.clone());
         let (flight, begun) = store.layers.join(key, |counter| {
             let (store, supply) = (Arc::clone(store), Arc::clone(supply));
             transfer(store, supply, Arc::clone(queue), blob.clone(), diff_id.clone(), counter)
@@ -54,10 +55,10 @@ pub(super) async fn fetch(
             }
             Some(Err(IntakeError::Other(error))) => return Err(error),
             Some(Err(IntakeError::Content(source))) => {
-                let (image, digest) = (image.to_owned(), blob.digest.clone());
+                let (image, digest) = (image.familiar(), blob.digest.clone());
                 return Err(ImageError::Layer { image, digest, source });
             }
-            None => return Err(ImageError::Interrupted(image.to_owned())),
+            None => return Err(ImageError::Interrupted(image.familiar())),
         }
     }
 }
@@ -145,10 +146,10 @@ fn unpack(
     expected: Expected,
     lease: Lease,
 ) -> impl Future<Output = Result<Result<(), IntakeError>, JoinError>> + use<> {
-    let (store, waiting) = (Arc::clone(store), expected.stop.when_dropped());
-    let work = tokio::task::spawn_blocking(move || {
+    let waiting = expected.stop.when_dropped();
+    let work = store.spawn(move |store| {
         let received = receive(&store.content, source, expected)?;
-        let _leases = [lease, Lease::new(&store, vec![received.layer.blob.clone()])];
+        let _leases = [lease, Lease::new(store, vec![received.layer.blob.clone()])];
         let layer = received.keep(&store.content)?;
         store.content.wait_for_image(&layer.diff_id);
         Ok(())

@@ -120,3 +120,29 @@ async fn images_that_nobody_uses_make_room_for_what_builds_bring_and_unpack() {
         assert!(store.list().await.unwrap().len() < 4, "{instruction}: nothing had to go");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn room_is_made_for_what_comes_and_not_for_what_a_manifest_claims() {
+    if no_root() {
+        return;
+    }
+    let disk = Disk::new(c"size=40m");
+    let server = Server::start().await;
+    let store = ImageStore::open(disk.path(), RegistryConfig::default()).await.unwrap();
+    let pull = async |name: &str, built| {
+        server.push(name, "latest", &built);
+        store.pull(&reference(&server.name(name)), &amd64(), &Default::default(), |_| ()).await
+    };
+    let large = pull("large", image(&[big(1, 16 << 20)])).await.unwrap();
+    let small = pull("small", image(&[big(2, 1000)])).await.unwrap();
+    age(disk.path(), large.id.as_str(), 2);
+    age(disk.path(), small.id.as_str(), 1);
+    // Nobody checks the size of a layer that is here.
+    let mut boasting = image(&[big(2, 1000), big(3, 8 << 20)]);
+    let mut manifest: serde_json::Value = serde_json::from_slice(&boasting.manifest).unwrap();
+    manifest["layers"][0]["size"] = (1_u64 << 50).into();
+    boasting.manifest = manifest.to_string().into_bytes();
+    pull("boasting", boasting).await.unwrap();
+    assert!(store.resolve(large.id.as_str()).await.unwrap().is_none());
+    assert!(store.resolve(small.id.as_str()).await.unwrap().is_some());
+}

@@ -129,3 +129,22 @@ async fn a_layer_of_a_pull_that_was_given_up_outlives_the_agent_and_is_pruned() 
     assert!(store.store.prune(PruneOptions::default()).await.unwrap().freed > 300_000);
     store.settles(0, 0).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_pull_waits_for_another_registry_that_names_its_layer() {
+    if no_root() {
+        return;
+    }
+    let (slow, honest) = (Server::start().await, Server::start().await);
+    let ((_, blob), _) = (app(&slow), app(&honest));
+    slow.fault(&blob, Fault::Hold);
+    let store = Store::new().await;
+    let second = async {
+        crate::wait(|| slow.asked(&blob) > 0, || "the layer is not asked for".to_owned()).await;
+        store.pull(&honest.name("app:1")).await.unwrap();
+        assert_eq!(honest.asked(&blob), 1);
+        slow.release();
+    };
+    tokio::join!(async { store.pull(&slow.name("app:1")).await.unwrap() }, second);
+    store.settles(2, 4).await;
+}
