@@ -443,9 +443,9 @@ impl Containers for ContainersApi {
         &self,
         request: Request<v1::CopyFromContainerRequest>,
     ) -> Reply<Self::CopyFromContainerStream> {
-        let request = request.into_inner();
+        let (caller, request) = (Caller::of(&request), request.into_inner());
         let target = self.target(&request.container)?;
-        files::copy_from(self.node(), &target, &request).await.map(Response::new)
+        files::copy_from(self.node(), &target, &request, &caller).await.map(Response::new)
     }
 
     async fn copy_to_container(

@@ -156,3 +156,22 @@ fn a_file_is_mounted_over_one_of_a_cgroup() {
     let read = lab.run(&["-v", &mount], &["cat", target]);
     assert_eq!(read.stdout, "other", "{read:?}");
 }
+
+#[test]
+fn no_image_has_its_links_walked_without_end() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let volumes: serde_json::Map<_, _> =
+        (0..3).map(|one| (format!("/l/{one}"), json!({}))).collect();
+    let image = lab.image("maze", json!({"Cmd": ["true"], "Volumes": volumes}), |root| {
+        let deep = "a/".repeat(200);
+        fs::create_dir_all(root.join(&deep).join("30")).unwrap();
+        symlink(format!("{deep}0"), root.join("l")).unwrap();
+        for link in 0..30 {
+            let target = format!("{}{}", "30/../".repeat(650), link + 1);
+            symlink(target, root.join(format!("{deep}{link}"))).unwrap();
+        }
+    });
+    lab.agent.must(&["create", "--name", "maze", &image]);
+    let copied = lab.ctl(&["cp", "maze:/etc/passwd", "-"]);
+    assert!(copied.stderr.contains("take too long to follow"), "{copied:?}");
+}

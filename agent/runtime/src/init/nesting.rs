@@ -5,6 +5,7 @@
 //! A *place* is a path from the root that has no link in it. However a target is spelled, it has one place, and what
 //! it is in is told by that.
 
+use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -22,6 +23,10 @@ use crate::sys;
 /// Links that are followed in one path (path_resolution(7)).
 pub(crate) const MOST_LINKS: usize = 40;
 
+/// Of all walks together; some seconds of a processor. Each name takes one for each folder above it and for each mount
+/// so far. An image's volumes and links could have it take hours, outside of the container's limits for a copy.
+const MOST_STEPS: usize = 16_000_000;
+
 /// A mount, and a file in it.
 type Identity = (u64, (u32, u32), u64);
 
@@ -35,6 +40,7 @@ pub(crate) struct Nesting {
     mounted: Vec<(PathBuf, PathBuf)>,
     /// What is mounted in one of them goes to the host as well.
     pub(super) has_shared: bool,
+    steps: Cell<usize>,
 }
 
 struct Outer {
@@ -138,17 +144,27 @@ impl Nesting {
                     return refusal(format!("the mount at {} would hide it", later.display()));
                 }
                 Err(error) if later.starts_with(&outer.path) => return Err(error),
-                Ok(_) | Err(_) => {}
+                // It has not been looked at, where that was for want of steps.
+                Err(_) => self.take_steps(0)?,
+                Ok(_) => {}
             }
         }
         Ok(())
+    }
+
+    fn take_steps(&self, steps: usize) -> io::Result<()> {
+        self.steps.set(self.steps.get() + steps);
+        match self.steps.get() <= MOST_STEPS {
+            true => Ok(()),
+            false => Err(io::Error::other("the paths of its mounts take too long to follow")),
+        }
     }
 
     /// What a path means now.
     ///
     /// # Errors
     /// The path of a mount that it is in leads elsewhere by now. A link in a mount leads out of it, and is neither the
-    /// image's nor the host's.
+    /// image's nor the host's. There have been [`MOST_STEPS`].
     pub(super) fn find_place(&self, root: &Root, path: &Path) -> io::Result<PathBuf> {
         let (mut from, mut rest) = (Path::new("/"), path);
         for outer in &self.outers {
@@ -241,7 +257,11 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn go(&mut self, path: &Path) -> io::Result<()> {
+        /// What a name takes at any depth: its system calls.
+        const OF_A_NAME: usize = 32;
         for part in path.components() {
+            let depth = self.here.components().count();
+            self.nesting.take_steps(OF_A_NAME + depth + self.nesting.outers.len())?;
             match part {
                 Component::RootDir => self.here = "/".into(),
                 Component::ParentDir => drop(self.here.pop()),

@@ -18,6 +18,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::{ContainersApi, Events, Target, runtime_error};
 use crate::node::Node;
+use crate::serve::Caller;
 use crate::{container, task};
 
 const CHUNK: usize = 64 << 10;
@@ -167,6 +168,7 @@ pub(super) async fn copy_from(
     node: &Node,
     target: &Target,
     request: &CopyFromContainerRequest,
+    caller: &Caller,
 ) -> Result<Events<CopyFromContainerResponse>, Status> {
     let archive = Archive::Pack { path: request.path.clone().into(), follow: request.follow_link };
     let (mut process, lent) = start(node, target, &archive).await?;
@@ -174,7 +176,11 @@ pub(super) async fn copy_from(
     let Some(mut stdout) = process.output() else {
         return Err(Status::internal("no pipe from the process"));
     };
-    let Ok(first) = first_headers(&mut stdout).await else {
+    let first = tokio::select! {
+        first = first_headers(&mut stdout) => first,
+        () = caller.gone() => return Err(Status::cancelled("nobody waits for the copy")),
+    };
+    let Ok(first) = first else {
         end(process).await?;
         return Err(Status::unknown("the archive is empty"));
     };
