@@ -66,12 +66,12 @@ impl Room {
         Self { written: 0, ..Self::new() }
     }
 
-    /// Says that so many bytes are written next, to the disk that `place` is on.
+    /// Says that so many bytes are written next, in one place, to the disk that `place` is on. However few, they count as a block.
     ///
     /// # Errors
     /// That of a full disk when it has no room left for images.
     pub fn take(&mut self, place: impl AsFd, bytes: u64) -> io::Result<()> {
-        self.written += bytes;
+        self.written += bytes.max(Self::OF_A_NAME);
         if self.written < BETWEEN {
             return Ok(());
         }

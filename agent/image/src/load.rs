@@ -207,6 +207,7 @@ impl Files {
                         false => ImageError::io("write", &path, error),
                     };
                     let mut file = File::create_new(&path).map_err(io)?;
+                    room.take(&file, Room::OF_A_NAME).map_err(io)?;
                     archive.data(|piece| {
                         room.take(&file, piece.len() as u64).map_err(io)?;
                         file.write_all(piece).map_err(io)

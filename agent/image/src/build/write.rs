@@ -164,6 +164,7 @@ impl Writer<'_> {
         let io = |error| CopyError::at(path)(error);
         let os = |error: Errno| io(error.into());
         let (folder, name) = self.place(path).map_err(io)?;
+        self.room.take(&folder, Room::OF_A_NAME).map_err(io)?;
         match (&item.content, item.kind) {
             (_, FileType::Directory) => mkdirat(&folder, name, Mode::RWXU).map_err(os),
             (Content::Name(first), _) => {
@@ -172,6 +173,7 @@ impl Writer<'_> {
             }
             (Content::Text(text), _) => {
                 let mut file = folder.create(name).map_err(io)?;
+                self.room.take(&file, text.len() as u64).map_err(io)?;
                 file.write_all(text).map_err(io)?;
                 self.dress(file.as_fd(), item, None).map_err(io)
             }
@@ -257,7 +259,6 @@ impl Writer<'_> {
         item: &Item,
     ) -> io::Result<File> {
         let mut file = folder.create(name)?;
-        self.room.take(&file, Room::OF_A_NAME)?;
         let is_sparse = has_holes(&fstat(from)?);
         let mut at = 0;
         while at < item.size {
@@ -304,6 +305,7 @@ impl Writer<'_> {
         fchmod(file, Mode::from_raw_mode(item.mode))?;
         if let Some(like) = like {
             for (name, value) in self.attributes.of(like)? {
+                self.room.take(file, value.len() as u64)?;
                 tolerate(fsetxattr(file, &name[..], &value, XattrFlags::empty()))?;
             }
         }

@@ -121,7 +121,8 @@ impl Extractor {
         // Each part of the path may be a directory that has to be made.
         let parts = path.iter().filter(|b| **b == b'/').count() as u64 + 1;
         let root = self.directories.existing(b"").map_err(io)?;
-        self.room.take(&*root, parts * Room::OF_A_NAME).map_err(io)?;
+        let attributes = entry.xattrs.iter().map(|(name, value)| (name.len() + value.len()) as u64);
+        self.room.take(&*root, parts * Room::OF_A_NAME + attributes.sum::<u64>()).map_err(io)?;
         match path::meaning(name) {
             _ if !self.is_layer => {}
             Name::Plain => {}
@@ -215,11 +216,11 @@ impl Extractor {
                 let mut segments = segments.iter().copied();
                 let mut current = segments.next();
                 archive.data(|mut piece| {
-                    self.room.take(&file, piece.len() as u64).map_err(io)?;
                     self.content += piece.len() as u64;
                     while let Some(segment) = current.as_mut().filter(|_| !piece.is_empty()) {
                         let length =
                             piece.len().min(usize::try_from(segment.length).unwrap_or(usize::MAX));
+                        self.room.take(&file, length as u64).map_err(io)?;
                         file.write_all_at(&piece[..length], segment.offset).map_err(io)?;
                         piece = &piece[length..];
                         segment.offset += length as u64;

@@ -59,10 +59,13 @@ pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-pub(crate) fn layer(files: &[(&str, &str)], packed: Packed) -> Layer {
-    let tar = tar(files);
+pub(crate) fn layer(files: &[(&str, &str)], how: Packed) -> Layer {
+    packed(tar(files), how)
+}
+
+pub(crate) fn packed(tar: Vec<u8>, how: Packed) -> Layer {
     let diff_id = Digest::of(&tar);
-    let (blob, kind) = match packed {
+    let (blob, kind) = match how {
         Packed::Plain => (tar, "application/vnd.oci.image.layer.v1.tar"),
         Packed::Gzip => (gzip(&tar), "application/vnd.oci.image.layer.v1.tar+gzip"),
         Packed::Zstd => {

@@ -7,7 +7,7 @@ use shoal_image::{
     Digest, HostConfig, ImageError, LayerError, Logins, RegistryConfig, RegistryError,
 };
 
-use crate::build::{Built, MANIFEST, Packed, big, image, layer, with_config};
+use crate::build::{Built, Layer, MANIFEST, Packed, big, image, layer, packed, with_config};
 use crate::server::{Fault, Server};
 use crate::{Store, no_root, read};
 
@@ -246,10 +246,20 @@ async fn an_image_does_not_take_the_last_of_a_disk() {
     if no_root() {
         return;
     }
-    let (server, disk) = (Server::start().await, Disk::new("size=64m"));
     // A layer of some kilobytes.
-    let zeros = "0".repeat(80 << 20);
-    server.push("app", "1", &image(&[layer(&[("zeros", &zeros)], Packed::Zstd)]));
+    leaves_room(layer(&[("zeros", &"0".repeat(80 << 20))], Packed::Zstd)).await;
+    // Each byte takes a block.
+    let map: Vec<_> = (0..20_000).map(|block| format!("{},1", block * 4096)).collect();
+    let (map, mut sparse) = (map.join(","), tar::Builder::new(Vec::new()));
+    let headers = [("GNU.sparse.size", &b"90000000"[..]), ("GNU.sparse.map", map.as_bytes())];
+    sparse.append_pax_extensions(headers).unwrap();
+    let file = crate::build::tar(&[("sparse", &"x".repeat(20_000))]);
+    leaves_room(packed([&sparse.get_ref()[..], &file].concat(), Packed::Gzip)).await;
+}
+
+async fn leaves_room(large: Layer) {
+    let (server, disk) = (Server::start().await, Disk::new("size=64m"));
+    server.push("app", "1", &image(&[large]));
     let store =
         shoal_image::ImageStore::open(&disk.path(), RegistryConfig::default()).await.unwrap();
     let (done, path) = (Arc::new(AtomicBool::new(false)), disk.path());

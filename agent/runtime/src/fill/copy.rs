@@ -100,11 +100,19 @@ impl Copier<'_> {
         found
     }
 
-    fn finish(&self, from: &Folder, begun: &Begun) -> io::Result<()> {
+    fn finish(&mut self, from: &Folder, begun: &Begun) -> io::Result<()> {
         let made = self.to.plain(&begun.path)?;
         match made.stat()?.st_ino == begun.inode {
-            true => become_like(from.plain(&begun.path)?, made, &begun.source, self.is_private),
+            true => self.dress(from.plain(&begun.path)?, made, &begun.source),
             false => Err(Errno::NOENT.into()),
+        }
+    }
+
+    /// Extended attributes take room too: a megabyte for each file, on some file systems.
+    fn dress(&mut self, source: impl AsFd, made: impl AsFd, found: &Stat) -> io::Result<()> {
+        match become_like(source, made, found, self.is_private)? {
+            0 => Ok(()),
+            bytes => self.take(bytes),
         }
     }
 
@@ -147,7 +155,7 @@ impl Copier<'_> {
                     made => (made?, false),
                 };
                 copy_content(&mut source, &mut made, found, |bytes| self.take(bytes))?;
-                become_like(source, &made, found, self.is_private)?;
+                self.dress(source, &made, found)?;
                 return if is_named { Ok(()) } else { target.name(&made, name) };
             }
             FileType::Symlink => symlinkat(folder.link(name)?, target, name)?,
@@ -197,25 +205,27 @@ fn owner(found: &Stat) -> (Uid, Gid) {
     (Uid::from_raw(found.st_uid), Gid::from_raw(found.st_gid))
 }
 
+/// Returns the bytes of its extended attributes.
 pub(super) fn become_like(
     source: impl AsFd,
     made: impl AsFd,
     found: &Stat,
     keeps_capabilities: bool,
-) -> io::Result<()> {
+) -> io::Result<u64> {
     let (uid, gid) = owner(found);
     fchown(&made, Some(uid), Some(gid))?;
     // After the owner, whose change takes the set-uid bit and capabilities away.
     fchmod(&made, mode(found))?;
-    copy_attributes(source, &made, keeps_capabilities)?;
-    Ok(futimens(made, &times(found))?)
+    let bytes = copy_attributes(source, &made, keeps_capabilities)?;
+    futimens(made, &times(found))?;
+    Ok(bytes)
 }
 
 /// Extended attributes, with file capabilities where they are kept. What the target's file system does not have is left
 /// out.
-fn copy_attributes(from: impl AsFd, to: impl AsFd, keeps_capabilities: bool) -> io::Result<()> {
+fn copy_attributes(from: impl AsFd, to: impl AsFd, keeps_capabilities: bool) -> io::Result<u64> {
     let length = match flistxattr_query(&from) {
-        Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(()),
+        Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(0),
         length => length?,
     };
     // The kernel's bound of a value (limits.h).
@@ -224,14 +234,16 @@ fn copy_attributes(from: impl AsFd, to: impl AsFd, keeps_capabilities: bool) -> 
     // File systems and servers believe those that only the host's root can set (xattr(7)).
     let is_privileged = |name: &[u8]| name == CAPABILITY || name.starts_with(b"trusted.");
     let is_kept = |name: &&[u8]| !name.is_empty() && (keeps_capabilities || !is_privileged(name));
+    let mut bytes = 0;
     for name in names[..length].split(|byte| *byte == 0).filter(is_kept) {
         let length = fgetxattr(&from, name, &mut value[..])?;
         match fsetxattr(&to, name, &value[..length], XattrFlags::empty()) {
-            Ok(()) | Err(Errno::OPNOTSUPP) => {}
+            Ok(()) => bytes += (name.len() + length) as u64,
+            Err(Errno::OPNOTSUPP) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(())
+    Ok(bytes)
 }
 
 #[cfg(test)]
