@@ -6,6 +6,7 @@ use crate::digest::{Algorithm, Digest, Hasher};
 use crate::error::ImageError;
 use crate::intake::{IntakeError, receive_file};
 use crate::layer::{Expected, pack_timeless};
+use crate::stop::Stop;
 use crate::store::{ImageStore, Inner, Lease};
 
 /// Content that is not what it should be.
@@ -19,13 +20,15 @@ pub struct Damage {
 
 impl ImageStore {
     /// Reads all of an image, or of all images, again: its documents, its layers' archives, and the files that
-    /// were unpacked of them. Takes as long as unpacking it did, and as much of the disk as one layer.
+    /// were unpacked of them. Takes as long as unpacking it did, and as much of the disk as one layer. Dropped, it stops.
     ///
     /// # Errors
     ///
     /// When there is no such image, or there is no room to look.
     pub async fn verify(&self, name: Option<&str>) -> Result<Vec<Damage>, ImageError> {
         let name = name.map(str::to_owned);
+        let stop = Stop::default();
+        let _waiting = stop.when_dropped();
         self.blocking("to verify", move |store| {
             let index = store.catalog.current();
             let mut images = index.images.clone();
@@ -50,7 +53,8 @@ impl ImageStore {
                     }
                 }
                 for layer in record.layers.iter().filter(|layer| seen.insert((*layer).clone())) {
-                    found.extend(store.look_at_layer(layer)?);
+                    stop.check().map_err(|_| ImageError::Interrupted(layer.to_string()))?;
+                    found.extend(store.look_at_layer(layer, &stop)?);
                 }
                 let damage = |reason| Damage { image: id.clone(), reason };
                 damages.extend(found.into_iter().map(damage));
@@ -63,7 +67,7 @@ impl ImageStore {
 
 impl Inner {
     /// What is wrong with a layer.
-    fn look_at_layer(&self, diff_id: &Digest) -> Result<Option<String>, ImageError> {
+    fn look_at_layer(&self, diff_id: &Digest, stop: &Stop) -> Result<Option<String>, ImageError> {
         let (Some(blob), Some(root)) =
             (self.content.layer_blob(diff_id), self.content.layer_files(diff_id))
         else {
@@ -82,7 +86,7 @@ impl Inner {
         let expected = Expected {
             blob: Some((blob.digest.clone(), blob.size)),
             diff_id: Some(diff_id.clone()),
-            ..Expected::default()
+            stop: stop.clone(),
         };
         let again = match receive_file(
             &self.content,
@@ -96,7 +100,7 @@ impl Inner {
             }
         };
         let digest = |root| {
-            let packed = pack_timeless(root, Hashed(Hasher::new(Algorithm::Sha256)));
+            let packed = pack_timeless(root, Hashed(Hasher::new(Algorithm::Sha256)), stop);
             packed.map(|hashed| hashed.0.finish())
         };
         match (digest(&root), digest(&again.root())) {

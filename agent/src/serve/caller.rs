@@ -15,8 +15,9 @@ use tonic::body::Body;
 use tonic::transport::server::UdsConnectInfo;
 use tower::Service;
 
-/// Does nothing but wait, and for as long as a container runs: it ends with its client.
-const WAIT: &str = "/shoal.v1.Containers/WaitContainer";
+/// They do nothing but wait or look, and for long: they end with their clients.
+const FOR_THE_ANSWER_ALONE: [&str; 2] =
+    ["/shoal.v1.Containers/WaitContainer", "/shoal.v1.Images/VerifyImages"];
 
 /// Who waits for an answer.
 #[derive(Debug, Clone, Default)]
@@ -75,7 +76,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if request.uri().path() == WAIT {
+        if FOR_THE_ANSWER_ALONE.contains(&request.uri().path()) {
             return Box::pin(self.service.call(request));
         }
         let caller = Caller::default();

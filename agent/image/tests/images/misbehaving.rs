@@ -248,13 +248,31 @@ async fn an_image_does_not_take_the_last_of_a_disk() {
     }
     // A layer of some kilobytes.
     leaves_room(layer(&[("zeros", &"0".repeat(80 << 20))], Packed::Zstd)).await;
-    // Each byte takes a block.
-    let map: Vec<_> = (0..20_000).map(|block| format!("{},1", block * 4096)).collect();
-    let (map, mut sparse) = (map.join(","), tar::Builder::new(Vec::new()));
-    let headers = [("GNU.sparse.size", &b"90000000"[..]), ("GNU.sparse.map", map.as_bytes())];
-    sparse.append_pax_extensions(headers).unwrap();
-    let file = crate::build::tar(&[("sparse", &"x".repeat(20_000))]);
-    leaves_room(packed([&sparse.get_ref()[..], &file].concat(), Packed::Gzip)).await;
+    leaves_room(sparse(20_000, 80 << 20)).await;
+}
+
+/// A file of that size, with one byte in each of its first blocks.
+fn sparse(blocks: usize, size: u64) -> Layer {
+    let map: Vec<_> = (0..blocks).map(|block| format!("{},1", block * 4096)).collect();
+    let (map, size, mut head) = (map.join(","), size.to_string(), tar::Builder::new(Vec::new()));
+    let headers = [("GNU.sparse.size", size.as_bytes()), ("GNU.sparse.map", map.as_bytes())];
+    head.append_pax_extensions(headers).unwrap();
+    let file = crate::build::tar(&[("sparse", &"x".repeat(blocks))]);
+    packed([&head.get_ref()[..], &file].concat(), Packed::Gzip)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_more_holes_are_verified_than_the_disk_is_large() {
+    if no_root() {
+        return;
+    }
+    let (server, disk) = (Server::start().await, Disk::new("size=64m"));
+    server.push("app", "1", &image(&[sparse(1, 1 << 30)]));
+    let store =
+        shoal_image::ImageStore::open(&disk.path(), RegistryConfig::default()).await.unwrap();
+    let reference = crate::reference(&server.name("app:1"));
+    store.pull(&reference, &crate::amd64(), &Logins::default(), |_| ()).await.unwrap();
+    assert!(store.verify(None).await.unwrap()[0].reason.contains("larger than the disk"));
 }
 
 async fn leaves_room(large: Layer) {
