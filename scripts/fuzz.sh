@@ -13,5 +13,6 @@ if [ -n "${INPUT:-}" ]; then
     [ -n "${TARGET:-}" ] || fail "say which TARGET the INPUT is for, such as fuzz_layers"
 fi
 say "$SHOAL_FUZZ_SECONDS s for each target, with the seed $SHOAL_FUZZ_SEED"
-cargo test --release -q -p shoal-image -p shoal-compose -p shoal-dockerfile -p shoal-manager --lib --tests -- --test-threads=1 --nocapture "${TARGET:-fuzz_}"
+cargo test --release -q -p shoal-image -p shoal-compose -p shoal-dockerfile -p shoal-manager -p shoal-runtime -p shoal-ctl \
+    --lib --tests -- --test-threads=1 --nocapture "${TARGET:-fuzz_}"
 [ -n "${TARGET:-}" ] || scripts/test.sh fuzz_what_agents_are_asked

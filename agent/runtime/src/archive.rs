@@ -5,6 +5,8 @@
 
 mod copies;
 mod error;
+#[cfg(test)]
+mod fuzz;
 mod input;
 mod pack;
 mod unpack;

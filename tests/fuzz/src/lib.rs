@@ -14,6 +14,7 @@
 #![allow(clippy::print_stderr, clippy::panic)]
 
 mod alone;
+pub mod archives;
 mod calls;
 mod message;
 mod mutate;

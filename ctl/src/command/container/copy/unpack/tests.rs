@@ -1,5 +1,6 @@
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 
+use shoal_fuzz::archives;
 use tar::EntryType;
 
 use super::*;
@@ -227,4 +228,23 @@ fn what_gives_rights_is_left_out() {
         [0o755, 0o755, 0o644]
     );
     assert!(!home.path().join("app/disk").exists() && !home.path().join("app/same").exists());
+}
+
+#[test]
+fn fuzz_copies_out_of_containers() {
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    shoal_fuzz::fuzz(
+        &archives::target(shoal_fuzz::test!("fuzz_copies_out_of_containers")),
+        |bytes| {
+            let copy = |(asked, keep_all)| {
+                let done = archives::beside_a_victim(|to| {
+                    Unpack::new(asked, to, true, keep_all, &Foreign::default())?.unpack(bytes)
+                });
+                done.map(drop).map_err(|error| error.root_cause().to_string())
+            };
+            format!("{:?}", [("/.", true), ("/a", false)].map(copy))
+        },
+    );
 }
