@@ -341,7 +341,8 @@ impl Agent {
 
     /// The groups that it has made for its containers, in all hierarchies. Other agents of the host call
     /// theirs by other folders (`Config::instance`).
-    fn cgroups(&self) -> Vec<PathBuf> {
+    #[must_use]
+    pub fn cgroups(&self) -> Vec<PathBuf> {
         let mut hasher = DefaultHasher::new();
         self.dir().join("data").hash(&mut hasher);
         let name = format!("shoal-{}", &format!("{:016x}", hasher.finish())[..6]);

@@ -4,6 +4,7 @@
 
 mod files;
 mod interrupted;
+mod kernel;
 mod output;
 
 use std::collections::BTreeSet;

@@ -4,7 +4,9 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use shoal_tests::{Agent, Managers, Registry, skip, turn, until};
 
@@ -175,23 +177,32 @@ fn what_ends_while_the_agent_is_killed_does_not_run_again() {
         return;
     }
     let mut agent = start();
-    let command = "echo once; usleep $((1000000 + NUMBER * 400000))";
+    let gates = agent.dir().join("gates");
+    fs::create_dir(&gates).unwrap();
+    let mount = format!("type=bind,source={},target=/gates", gates.display());
+    let script = "echo once; until [ -e /gates/$0 ]; do usleep 50000; done";
+    let until_open = |gate| ["--mount", &mount, "busybox", "sh", "-c", script, gate];
     for number in 0..10 {
-        let name = format!("job{number}");
-        let variable = format!("NUMBER={number}");
-        let options = ["--restart", "on-failure", "-e", &variable];
-        let rest = ["busybox", "sh", "-c", command];
-        let args = [&["run", "-d", "--name", &name][..], &options, &rest];
-        agent.must(&args.concat());
+        let run = ["run", "-d", "--name", &format!("job{number}"), "--restart", "on-failure"];
+        agent.must(&[&run[..], &until_open("single")].concat());
     }
-    let tasks = ["--name", "jobs", "--mode", "replicated-job", "--replicas", "10"];
-    let options = ["--restart-condition", "on-failure", "-e", "NUMBER={{.Task.Slot}}", "--detach"];
-    let rest = [&options[..], &["busybox", "sh", "-c", command]].concat();
-    agent.must(&[&["service", "create"][..], &tasks, &rest].concat());
-    for _ in 0..5 {
-        // Some are at their end each time, whatever the host's speed.
+    let create = ["service", "create", "--detach", "--name", "jobs", "--mode", "replicated-job"];
+    let options = ["--replicas", "10", "--restart-condition", "on-failure"];
+    agent.must(&[&create[..], &options, &until_open("tasks")].concat());
+    until("all run", || said(&agent, "jobs").len(), |count| *count == 10);
+    let run = agent.dir().join("run/containers");
+    let exits = || fs::read_dir(&run).unwrap().count();
+    for gate in ["single", "tasks"] {
+        let (before, begin) = (exits(), Instant::now());
+        fs::write(gates.join(gate), "").unwrap();
+        // In the moment when the runtime has forgotten how the first has ended.
+        while exits() >= before && begin.elapsed() < Duration::from_secs(10) {
+            std::thread::sleep(Duration::from_micros(100));
+        }
+        kill_process(Pid::from_raw(agent.pid().cast_signed()).unwrap(), Signal::KILL).unwrap();
         agent.end("-9");
         agent.restart();
+        until("the single ones have ended", exits, |count| *count <= 10);
     }
     let job = || agent.ctl(&["service", "ls", "--format", "api"]).stdout;
     until("the job has ended", job, |text| text.contains("\"completed\": \"10\""));
@@ -479,6 +490,36 @@ fn a_task_that_starts_first_has_the_volumes_and_a_rollback_goes_back_to_the_laye
     agent.must(&["service", "rm", "db"]);
     let left = || fs::read_dir(agent.dir().join("data/volumes")).unwrap().count();
     until("nothing of it is left", left, |count| *count == 0);
+}
+
+#[test]
+fn the_next_attempt_stays_on_its_node_with_its_images_volumes_while_it_can() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let manager = &cluster.managers[0];
+    manager.must(&["create", "--name", "base", "busybox"]);
+    manager.must(&["commit", "--change", "VOLUME /data", "base", "db"]);
+    let create = |name, rest: &[&str]| {
+        let usual = ["--restart-delay", "0s", "--stop-grace-period", "0s", "--name", name];
+        manager.must(&[&["service", "create", "-q"][..], &usual, rest].concat());
+    };
+    let has_said = |lines: &[&str]| until("it counts", || said(manager, "db"), |all| all == lines);
+    create("db", &["db", "sh", "-c", &format!("{COUNT}; exec sleep 1000")]);
+    has_said(&["own 1 volume 1"]);
+    let shown = manager.must(&["service", "ps", "--format", "{{.Node}} {{.ID}}", "db"]);
+    let (node, task) = shown.trim().split_once(' ').unwrap();
+    // A new task would go to the other.
+    let beside = format!("--constraint=node.hostname=={node}");
+    create("crowd", &["--replicas", "2", &beside, "busybox", "sleep", "1000"]);
+    manager.must(&["kill", task]);
+    has_said(&["own 1 volume 1", "own 2 volume 2"]);
+
+    manager.must(&["node", "update", "--availability", "drain", node]);
+    let tasks = || manager.must(&["service", "ps", "db"]);
+    until("it begins afresh", tasks, |all| all.contains("the ones before are on another node"));
 }
 
 #[test]

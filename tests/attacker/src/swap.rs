@@ -17,7 +17,7 @@ pub(crate) fn swap(a: &str, b: &str, times: u64) -> io::Result<()> {
 }
 
 /// Puts a link in the place of each folder that somebody makes in this one, so many times. The agent makes them in one of
-/// its own first.
+/// its own first: what is printed are the swaps in there, while it is at work.
 pub(crate) fn replace(folder: &str, target: &str, times: u64) -> io::Result<()> {
     let mut replaced = 0;
     while replaced < times {
@@ -25,13 +25,15 @@ pub(crate) fn replace(folder: &str, target: &str, times: u64) -> io::Result<()> 
             if entry.file_name().to_string_lossy().starts_with(".shoal-") {
                 // As long as it is there.
                 while let Ok(more) = replace_all(&entry.path().join("files"), target) {
+                    if more > 0 {
+                        println!("{more}");
+                    }
                     replaced += more;
                 }
             }
         }
         replaced += replace_all(Path::new(folder), target)?;
     }
-    println!("replaced {replaced}");
     Ok(())
 }
 
@@ -46,8 +48,12 @@ fn replace_all(folder: &Path, target: &str) -> io::Result<u64> {
         }
         // Whoever makes them may take them away as well.
         let gone = folder.join(format!("{GONE}{name}"));
-        if fs::rename(entry.path(), gone).is_ok() && symlink(target, entry.path()).is_ok() {
-            replaced += 1;
+        if fs::rename(entry.path(), &gone).is_ok() && symlink(target, entry.path()).is_ok() {
+            let exchange = RenameFlags::RENAME_EXCHANGE;
+            let swap =
+                |_: &_| renameat2(AT_FDCWD, &entry.path(), AT_FDCWD, &gone, exchange).is_ok();
+            // To and fro, and the link stays.
+            replaced += 1 + (0..100).take_while(swap).count() as u64;
         }
     }
     Ok(replaced)

@@ -258,3 +258,15 @@ fn a_folder_whose_rights_alone_have_changed_is_a_change() {
         assert_eq!(agent.must(&["diff", name]), changes);
     }
 }
+
+#[test]
+fn an_exec_makes_no_working_directory() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    agent.must(&["run", "-d", "--name", "box", "busybox", "sleep", "600"]);
+    assert_ne!(agent.ctl(&["exec", "-w", "/missing", "box", "true"]).code, 0);
+    agent.ends(1, &["exec", "box", "test", "-e", "/missing"]);
+}

@@ -374,3 +374,48 @@ fn a_stop_has_its_time_and_its_signal_from_the_next_agent_too() {
     has_said(&agent, "up\nasked\nasked\n");
     agent.must(&["kill", "db"]);
 }
+
+#[test]
+fn an_exec_hears_that_its_client_has_gone_or_is_cut_off() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = start();
+    agent.must(&["run", "-d", "--name", "box", "busybox", "sleep", "600"]);
+    let has = |agent: &Agent, command: &str, wanted: bool| {
+        until(command, || agent.must(&["top", "box"]), |all| all.contains(command) == wanted);
+    };
+    // One that takes no signal has the end of its input.
+    let script = "trap '' HUP; $(echo cat) -u; touch /heard";
+    let mut client = spawn(&agent, &["exec", "-i", "box", "sh", "-c", script]);
+    let _still_open = client.stdin.take();
+    has(&agent, "cat -u", true);
+    end(client);
+    until("it has heard", || agent.ctl(&["exec", "box", "ls", "/heard"]).code, |code| *code == 0);
+
+    let client = spawn(&agent, &["exec", "box", "sleep", "500"]);
+    has(&agent, "sleep 500", true);
+    agent.end("-9");
+    agent.restart();
+    has(&agent, "sleep 500", false);
+    end(client);
+}
+
+#[test]
+fn a_containers_input_ends_while_an_exec_goes_on() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let mut client = spawn(&agent, &["run", "-i", "--name", "box", "busybox", "cat"]);
+    let top = || agent.ctl(&["top", "box"]).stdout;
+    until("it runs", top, |all| all.contains("cat"));
+    let other = spawn(&agent, &["exec", "box", "sleep", "500"]);
+    until("the exec runs", top, |all| all.contains("sleep 500"));
+    drop(client.stdin.take());
+    until("it has ended", || state(&agent, "box"), |state| state == "exited");
+    assert!(client.wait().unwrap().success());
+    end(other);
+}

@@ -97,10 +97,15 @@ impl Lab {
         assert!(
             tar.arg("-cf").arg(&layer).arg("-C").arg(&root).arg(".").status().unwrap().success()
         );
-        let _digest = self.registry.put(name, "latest", &[layer], &config);
-        let image = format!("{}/{name}", self.registry.address());
+        let image = self.offer(name, &config, layer);
         self.agent.must(&["image", "pull", &image]);
         image
+    }
+
+    /// Has the registry hold an image of one layer; returns its name.
+    pub(crate) fn offer(&self, name: &str, config: &Value, layer: PathBuf) -> String {
+        let _digest = self.registry.put(name, "latest", &[layer], config);
+        format!("{}/{name}", self.registry.address())
     }
 
     /// The image without any tricks.

@@ -7,12 +7,14 @@
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 
 mod archives;
+mod confinement;
 mod descriptors;
 mod devices;
 mod lab;
 mod logins;
 mod magic;
 mod procfs;
+mod registries;
 mod rights;
 mod sources;
 mod targets;

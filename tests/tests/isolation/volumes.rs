@@ -35,15 +35,17 @@ fn a_volume_is_filled_within_itself() {
         let replace = ["attacker", "replace", "/v", &host, "1000000"];
         lab.start("other", &["-v", &volume], &replace);
         lab.ctl(&["run", "--rm", "-v", &volume.replace("/v", "/data"), &image]);
-        let count = ["exec", "other", "sh", "-c", "ls -d /v/gone-* | wc -l"];
-        swaps += lab.agent.must(&count).trim().parse::<u64>().unwrap();
+        swaps +=
+            lab.agent.must(&["logs", "other"]).lines().flat_map(str::parse::<u64>).sum::<u64>();
         lab.agent.must(&["rm", "-f", "other"]);
         lab.agent.must(&["volume", "rm", volume.trim_end_matches(":/v")]);
         got = got.or_else(|| lab.marker("marker"));
-        if got.is_some() || swaps >= lab.swaps() || round > 50 {
+        if got.is_some() || swaps >= lab.swaps() && round >= lab.starts() / 4 {
             break;
         }
+        assert!(round < 500, "the attacker has come to {swaps} swaps only");
     }
+    eprintln!("{swaps} swaps");
     lab.tried("CVE-2021-30465 by copy-up", got);
     lab.judge();
 }

@@ -5,6 +5,7 @@
 
 mod apparmor;
 mod busy;
+mod calls;
 mod execs;
 mod failures;
 mod fixture;

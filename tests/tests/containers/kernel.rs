@@ -1,0 +1,95 @@
+//! What a container gets of the kernel when it asks: cgroups, swap, mounts that propagate, tunnels.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use shoal_tests::{Agent, Mounted, cgroup, skip, turn};
+
+use super::{inspect, run, start};
+
+/// Starts `box`; returns its id and its first process.
+fn sleeper(agent: &Agent, options: &[&str]) -> (String, u64) {
+    let args = [&["run", "-d", "--name", "box"], options, &["busybox", "sleep", "1000"]];
+    let id = agent.must(&args.concat()).trim().to_owned();
+    (id, inspect(agent, "box")["summary"]["state"]["pid"].as_u64().unwrap())
+}
+
+#[test]
+fn cgroups_of_a_containers_own_keep_no_exec_out_and_go_with_it() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let (id, pid) = sleeper(&agent, &[]);
+    let groups = agent.cgroups().into_iter().map(|all| all.join(&id));
+    // A new cpuset of v1 has no processor.
+    let takes_one =
+        |group: &PathBuf| group.exists() && !group.join("cpuset.effective_cpus").exists();
+    let groups: Vec<_> = groups.filter(takes_one).collect();
+    assert!(!groups.is_empty());
+    // As systemd does: with v2 no process may be where controllers are handed down.
+    for group in &groups {
+        fs::create_dir_all(group.join("init.scope/deeper")).unwrap();
+        fs::write(group.join("init.scope/cgroup.procs"), pid.to_string()).unwrap();
+        let controllers = fs::read_to_string(group.join("cgroup.controllers")).unwrap_or_default();
+        for controller in controllers.split_whitespace() {
+            fs::write(group.join("cgroup.subtree_control"), format!("+{controller}")).unwrap();
+        }
+    }
+    agent.must(&["exec", "box", "true"]);
+    agent.must(&["rm", "-f", "box"]);
+    let left = || groups.iter().filter(|group| group.exists()).collect::<Vec<_>>();
+    shoal_tests::until("its groups have gone", left, Vec::is_empty);
+}
+
+#[test]
+fn a_limit_of_memory_allows_as_much_swap() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let (_, pid) = sleeper(&agent, &["-m", "50m"]);
+    let limit = cgroup::limit(pid, "memory", "memory.memsw.limit_in_bytes", "memory.swap.max");
+    assert_eq!(limit.parse(), Ok(if cgroup::is_v2() { 50 << 20 } else { 100 << 20 }));
+}
+
+#[test]
+fn mounts_propagate_as_asked() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let mount = |args: &[&str], at: &Path| {
+        fs::create_dir_all(at).unwrap();
+        assert!(Command::new("mount").args(args).arg(at).status().unwrap().success());
+    };
+    let shared = Mounted(agent.dir().join("shared"));
+    mount(&["-t", "tmpfs", "none"], &shared.0);
+    mount(&["--make-shared"], &shared.0);
+    let [private, slave, both] = ["rprivate", "rslave", "rshared"]
+        .map(|how| format!("-v{}:/{how}:{how}", shared.0.display()));
+    sleeper(&agent, &["--privileged", &private, &slave, &both]);
+    mount(&["-t", "tmpfs", "none"], &shared.0.join("hosts"));
+    fs::write(shared.0.join("hosts/file"), "").unwrap();
+    let script = "echo /r*/hosts/file; for how in rprivate rslave rshared; do \
+                  mkdir /$how/$how && mount -t tmpfs none /$how/$how && touch /$how/$how/file; done";
+    let seen = agent.must(&["exec", "box", "sh", "-c", script]);
+    assert_eq!(seen, "/rshared/hosts/file /rslave/hosts/file\n");
+    let seen =
+        ["rprivate", "rslave", "rshared"].map(|how| shared.0.join(how).join("file").exists());
+    assert_eq!(seen, [false, false, true]);
+}
+
+#[test]
+fn who_administers_his_network_opens_tunnels() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let script = "mkdir -p /dev/net && mknod /dev/net/tun c 10 200 && tunctl -t tap0";
+    run(&start(), &["--cap-add", "NET_ADMIN", "busybox", "sh", "-c", script]);
+}

@@ -1,0 +1,37 @@
+//! What the kernel refuses to a container for which nobody has asked anything, and to what enters it.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::lab::Lab;
+
+#[path = "../../../agent/runtime/tests/containers/calls.rs"]
+mod calls;
+
+#[test]
+#[cfg_attr(not(target_arch = "x86_64"), ignore = "the programs are of x86")]
+fn system_calls_of_both_widths_are_filtered() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let image = lab.image("calls", json!({}), calls::write);
+    calls::check(&lab.agent.must(&["run", "--rm", &image, "sh", "-c", calls::ALL]));
+    lab.agent.must(&["run", "-d", "--name", "box", &image, "sleep", "1000"]);
+    calls::check(&lab.agent.must(&["exec", "box", "sh", "-c", calls::ALL]));
+}
+
+/// Each as far as the host has it.
+#[test]
+fn power_meters_are_hidden_and_apparmor_confines() {
+    const METERS: &str = "/sys/devices/virtual/powercap";
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let mounts = lab.run(&[], &["cat", "/proc/mounts"]).stdout;
+    for hidden in [METERS, "/sys/firmware"].into_iter().filter(|path| Path::new(path).exists()) {
+        assert!(mounts.contains(&format!(" {hidden} tmpfs ro")), "{hidden}: {mounts}");
+    }
+    let is_on = fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|on| on == b"Y\n");
+    if is_on && Path::new("/usr/sbin/apparmor_parser").exists() {
+        let profile = lab.run(&[], &["cat", "/proc/self/attr/current"]).stdout;
+        assert_eq!(profile.trim(), "shoal-default (enforce)");
+    }
+}

@@ -1,0 +1,80 @@
+//! Registries that want the node's memory, and servers that want a registry's login.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
+
+use nix::sched::{CloneFlags, setns};
+use serde_json::json;
+
+use crate::lab::Lab;
+
+/// Serves a port of the node's loopback until the test's program ends. `answer` makes a status and one header of a request's
+/// head; the heads are passed on.
+fn serve(lab: &Lab, port: u16, answer: fn(&str) -> (u16, &'static str)) -> Receiver<String> {
+    let node = File::open(lab.agent.host.namespace()).unwrap();
+    let listen = move || {
+        setns(node, CloneFlags::CLONE_NEWNET).unwrap();
+        TcpListener::bind(("127.0.0.1", port)).unwrap()
+    };
+    let (listener, (tell, heads)) = (thread::spawn(listen).join().unwrap(), mpsc::channel());
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let mut reader = BufReader::new(&stream);
+            let is_http = matches!(reader.fill_buf(), Ok([b'A'..=b'Z', ..]));
+            let lines = is_http.then(|| reader.lines().map_while(Result::ok)).into_iter().flatten();
+            let head: String = lines.take_while(|line| !line.is_empty()).collect();
+            let (status, header) = answer(&head);
+            let _ = tell.send(head);
+            let _ =
+                (&stream).write_all(format!("HTTP/1.0 {status} So\r\n{header}\r\n\r\n").as_bytes());
+        }
+    });
+    heads
+}
+
+#[test]
+fn nobody_that_a_registry_points_to_gets_its_login() {
+    const LOGIN: &str = "YW5uOnBhc3M=";
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let registry = serve(&lab, 6000, |head| match head.contains(LOGIN) {
+        false if head.contains("/closed/") => (401, "WWW-Authenticate: Basic realm=\"own\""),
+        _ if head.contains("/manifests/") => (307, "Location: http://127.0.0.1:6001/kept"),
+        _ => (200, "Content-Length: 0"),
+    });
+    let storage = serve(&lab, 6001, |_| {
+        (401, "WWW-Authenticate: Bearer realm=\"http://127.0.0.1:6001/token\"")
+    });
+    fs::create_dir(lab.agent.docker_config()).unwrap();
+    let logins = json!({"auths": {"127.0.0.1:6000": {"auth": LOGIN}}});
+    fs::write(lab.agent.docker_config().join("config.json"), logins.to_string()).unwrap();
+    for image in ["127.0.0.1:6000/open", "127.0.0.1:6000/closed"] {
+        let pulled = lab.ctl(&["image", "pull", image]);
+        let heard: String = storage.try_iter().collect();
+        assert!(heard.contains("/kept"), "{pulled:?}");
+        assert!(!heard.contains("/token") && !heard.contains(LOGIN), "{heard}");
+    }
+    assert!(registry.try_iter().any(|head| head.contains(LOGIN)));
+}
+
+#[test]
+fn a_layers_extended_headers_are_not_collected_without_bound() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let layer = lab.agent.dir().join("headers.tar");
+    let mut archive = tar::Builder::new(File::create(&layer).unwrap());
+    for number in 0..100 {
+        archive.append_pax_extensions([(&*format!("key{number}"), &[b'x'; 60_000][..])]).unwrap();
+    }
+    archive.append_path_with_name(lab.flag(), "file").unwrap();
+    archive.finish().unwrap();
+    let offered = layer.with_file_name("offered.tar");
+    fs::copy(&layer, &offered).unwrap();
+    let image = lab.offer("headers", &json!({}), offered);
+    for args in [&["image", "pull", &image][..], &["image", "import", layer.to_str().unwrap(), "x"]]
+    {
+        let refused = lab.ctl(args);
+        assert!(refused.stderr.contains("more than any file needs"), "{refused:?}");
+    }
+}
