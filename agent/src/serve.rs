@@ -3,7 +3,7 @@
 mod caller;
 mod connection;
 mod handshake;
-mod places;
+pub(crate) mod places;
 
 use std::convert::Infallible;
 use std::fs;

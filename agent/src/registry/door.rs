@@ -24,10 +24,11 @@ use tokio_util::sync::CancellationToken;
 use super::live::Live;
 use super::{Caller, Registry};
 use crate::role::Role;
+use crate::serve::places::host;
 
 /// Connections at once.
 const MOST: usize = 1024;
-/// The same of one address: containers all come from their node's.
+/// The same of one [`host`]: containers all come from their node's.
 const MOST_EACH: usize = 128;
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// The head of a request has come by then.
@@ -132,7 +133,7 @@ pub(crate) async fn serve_port(
         match connection {
             Ok((stream, from)) => {
                 let from = from.ip().to_canonical();
-                let Some(place) = places.take(from) else { continue };
+                let Some(place) = places.take(host(from)) else { continue };
                 let (registry, acceptor) = (registry.clone(), acceptor.clone());
                 tokio::spawn(async move {
                     let _place = place;

@@ -33,9 +33,10 @@ impl<T> Places<T> {
     }
 }
 
-/// A host has all addresses of a /64 of IPv6 to itself, if it wants (RFC 4862, section 5.5).
-pub(super) fn host(address: IpAddr) -> IpAddr {
+/// A host has all addresses of a /64 of IPv6 to itself, if it wants (RFC 4862, section 5.5), and any login all of the loopback.
+pub(crate) fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
+        address if address.is_loopback() => Ipv6Addr::LOCALHOST.into(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,
     }
@@ -73,6 +74,7 @@ mod tests {
     #[test]
     fn many_addresses_of_one_network_are_one_host() {
         let address = |text: &str| text.parse::<IpAddr>().unwrap();
+        assert_eq!(host(address("127.0.0.1")), host(address("127.1.0.9")));
         let mut places = Places::new(MOST);
         assert_eq!(places.add(address("2001:db8::1"), 0), None);
         for number in 1..20 {
