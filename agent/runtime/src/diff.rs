@@ -23,9 +23,9 @@ const MOST: usize = 32 << 20;
 /// by path.
 ///
 /// # Errors
-/// A folder that can't be read, or more changes than can be listed.
-pub fn diff(rootfs: &Rootfs) -> io::Result<Vec<(char, PathBuf)>> {
-    let mut changes = changes(rootfs, MOST).map_err(|error| match error.kind() {
+/// A folder that can't be read, more changes than can be listed, or `is_wanted` has said no.
+pub fn diff(rootfs: &Rootfs, is_wanted: &dyn Fn() -> bool) -> io::Result<Vec<(char, PathBuf)>> {
+    let mut changes = changes(rootfs, MOST, is_wanted).map_err(|error| match error.kind() {
         io::ErrorKind::FileTooLarge => {
             io::Error::other("the container has changed more files than can be listed")
         }
@@ -77,7 +77,11 @@ pub fn mount_points(rootfs: &Rootfs) -> io::Result<Vec<&'static str>> {
     Ok(MOUNT_POINTS.into_iter().filter(|path| *path != MTAB || is_given).collect())
 }
 
-fn changes(rootfs: &Rootfs, most: usize) -> io::Result<Vec<(char, PathBuf)>> {
+fn changes(
+    rootfs: &Rootfs,
+    most: usize,
+    is_wanted: &dyn Fn() -> bool,
+) -> io::Result<Vec<(char, PathBuf)>> {
     let Rootfs::Overlay { lower, upper, .. } = rootfs;
     let upper = Folder::at(upper)?;
     let mut image = Image::open(lower)?;
@@ -87,6 +91,9 @@ fn changes(rootfs: &Rootfs, most: usize) -> io::Result<Vec<(char, PathBuf)>> {
     // The folder that was made anew, in the place of one of the image's, with all that is in it.
     let mut anew: Option<PathBuf> = None;
     while let Some(entry) = walk.next()? {
+        if !is_wanted() {
+            return Err(io::Error::other("nobody waits for it any more"));
+        }
         let letter = match is_whiteout(&entry.found) {
             true => 'D',
             false if image.look(&entry.path).is_some() => 'C',
@@ -234,7 +241,10 @@ mod tests {
             fs::write(dir.path().join(file), "").unwrap();
         }
         let expected = [('C', "/etc"), ('A', "/etc/new"), ('C', "/etc/old")];
-        assert_eq!(diff(&rootfs).unwrap(), expected.map(|(letter, path)| (letter, path.into())));
+        assert_eq!(
+            diff(&rootfs, &|| true).unwrap(),
+            expected.map(|(letter, path)| (letter, path.into()))
+        );
     }
 
     #[test]
@@ -253,7 +263,7 @@ mod tests {
         let changes = |expected: &[(char, &str)]| {
             let expected: Vec<(char, PathBuf)> =
                 expected.iter().map(|(letter, path)| (*letter, path.into())).collect();
-            assert_eq!(diff(&rootfs).unwrap(), expected);
+            assert_eq!(diff(&rootfs, &|| true).unwrap(), expected);
         };
         changes(&[('C', "/etc"), ('C', "/etc/app"), ('A', "/etc/app/new"), ('C', "/etc/app/sub")]);
         let anew = fs::File::open(dir.path().join("upper/etc/app")).unwrap();
@@ -282,7 +292,7 @@ mod tests {
         }
         let (lower, upper) = (["top", "between", "bottom"].map(at).into(), at("upper"));
         let rootfs = Rootfs::Overlay { lower, upper, work: at("work"), is_volatile: false };
-        assert_eq!(diff(&rootfs).unwrap().last(), Some(&('A', "/p/q/old".into())));
+        assert_eq!(diff(&rootfs, &|| true).unwrap().last(), Some(&('A', "/p/q/old".into())));
     }
 
     #[test]
@@ -292,7 +302,8 @@ mod tests {
         for number in 0..100 {
             fs::write(dir.path().join(format!("upper/etc/{number}")), "").unwrap();
         }
-        let error = changes(&rootfs, 1000).unwrap_err();
+        assert!(diff(&rootfs, &|| false).is_err());
+        let error = changes(&rootfs, 1000, &|| true).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
         // A path that no system call takes; each step is made from the folder before.
         let name = "a".repeat(200);
@@ -301,6 +312,6 @@ mod tests {
             rustix::fs::mkdirat(&folder, &name, rustix::fs::Mode::RWXU).unwrap();
             folder = folder.plain(Path::new(&name)).unwrap();
         }
-        assert!(diff(&rootfs).unwrap_err().to_string().contains("deeper"));
+        assert!(diff(&rootfs, &|| true).unwrap_err().to_string().contains("deeper"));
     }
 }

@@ -401,8 +401,8 @@ impl Containers for ContainersApi {
         &self,
         request: Request<ContainerRequest>,
     ) -> Reply<v1::DiffContainerResponse> {
-        let target = self.target(&request.into_inner().container)?;
-        let changes = files::diff(self.node(), target.id()).await?;
+        let target = self.target(&request.get_ref().container)?;
+        let changes = files::diff(self.node(), target.id(), Caller::of(&request)).await?;
         Ok(Response::new(v1::DiffContainerResponse { changes }))
     }
 

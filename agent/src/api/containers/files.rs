@@ -111,9 +111,10 @@ async fn start(
     }
 }
 
-pub(super) async fn diff(node: &Node, id: &str) -> Result<Vec<String>, Status> {
+pub(super) async fn diff(node: &Node, id: &str, caller: Caller) -> Result<Vec<String>, Status> {
     let (rootfs, _) = snapshot(node, id).await?;
-    let found = tokio::task::spawn_blocking(move || shoal_runtime::diff(&rootfs)).await;
+    let diff = move || shoal_runtime::diff(&rootfs, &|| !caller.is_gone());
+    let found = tokio::task::spawn_blocking(diff).await;
     let found = found.map_err(|error| Status::internal(error.to_string()))?;
     let found = found.map_err(|error| Status::unknown(error.to_string()))?;
     check_whole(node, id)?;
