@@ -66,12 +66,12 @@ impl Room {
         Self { written: 0, ..Self::new() }
     }
 
-    /// Says that so many bytes are written next, in one place, to the disk that `place` is on. However few, they count as a block.
+    /// Says that so many bytes are written next, to the disk that `place` is on.
     ///
     /// # Errors
     /// That of a full disk when it has no room left for images.
     pub fn take(&mut self, place: impl AsFd, bytes: u64) -> io::Result<()> {
-        self.written += bytes.max(Self::OF_A_NAME);
+        self.written += bytes;
         if self.written < BETWEEN {
             return Ok(());
         }
@@ -95,7 +95,9 @@ impl Room {
 pub fn missing(folder: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(folder)?;
     let wanted = 2 * reserve(&disk);
-    Ok(wanted.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize)))
+    let bytes = wanted.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize));
+    // Where inodes are short nobody can tell how many bytes go with them: one image at a time.
+    Ok(bytes.max(u64::from(!has_room(&disk))))
 }
 
 /// Bytes that stay free.

@@ -100,7 +100,7 @@ impl Inner {
             }
         };
         let digest = |root| {
-            let packed = pack_timeless(root, Hashed(Hasher::new(Algorithm::Sha256)), stop);
+            let packed = pack_timeless(root, Hashed(Hasher::new(Algorithm::Sha256), stop));
             packed.map(|hashed| hashed.0.finish())
         };
         match (digest(&root), digest(&again.root())) {
@@ -111,10 +111,12 @@ impl Inner {
     }
 }
 
-struct Hashed(Hasher);
+/// Until nobody waits for it: a small layer can have holes for years.
+struct Hashed<'a>(Hasher, &'a Stop);
 
-impl Write for Hashed {
+impl Write for Hashed<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.check().map_err(io::Error::other)?;
         self.0.update(bytes);
         Ok(bytes.len())
     }

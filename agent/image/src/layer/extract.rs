@@ -220,7 +220,8 @@ impl Extractor {
                     while let Some(segment) = current.as_mut().filter(|_| !piece.is_empty()) {
                         let length =
                             piece.len().min(usize::try_from(segment.length).unwrap_or(usize::MAX));
-                        self.room.take(&file, length as u64).map_err(io)?;
+                        // A single byte takes a block.
+                        self.room.take(&file, length as u64 + Room::OF_A_NAME).map_err(io)?;
                         file.write_all_at(&piece[..length], segment.offset).map_err(io)?;
                         piece = &piece[length..];
                         segment.offset += length as u64;

@@ -14,10 +14,8 @@ use rustix::fs::{FileType, Stat};
 use rustix::io::Errno;
 use shoal_files::{Entry, Folder, Packer, Source, Walk, kind};
 
-use super::Bound;
 use super::directories::{OPAQUE, is_whiteout};
 use super::path::{self, Name};
-use crate::stop::Stop;
 use shoal_files::excerpt::excerpt_of;
 
 /// A directory that was renamed, and whose content lies elsewhere in the layers below.
@@ -57,15 +55,12 @@ impl PackError {
 
 /// Packs all that is in `root` without the times of directories: an archive need not name them all, and then they have
 /// that of their unpacking. For comparing what was unpacked.
-pub(crate) fn pack_timeless<W: Write>(root: &Path, output: W, stop: &Stop) -> Result<W, PackError> {
-    let bound = Bound::of(root, || stop.check().is_ok()).map_err(PackError::at(Path::new("/")))?;
-    let packed = pack_as(root, &[], bound.around(output), |found| {
-        bound.see(found);
+pub(crate) fn pack_timeless<W: Write>(root: &Path, output: W) -> Result<W, PackError> {
+    pack_as(root, &[], output, |found| {
         if kind(found) == FileType::Directory {
             found.st_mtime = 0;
         }
-    });
-    Ok(packed?.into_inner())
+    })
 }
 
 /// Packs all that is in `root`, and its own attributes, but for the paths in `left_out`. `change` is told of each file

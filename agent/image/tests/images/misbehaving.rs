@@ -262,17 +262,17 @@ fn sparse(blocks: usize, size: u64) -> Layer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_more_holes_are_verified_than_the_disk_is_large() {
+async fn holes_are_verified_only_while_somebody_waits() {
     if no_root() {
         return;
     }
-    let (server, disk) = (Server::start().await, Disk::new("size=64m"));
-    server.push("app", "1", &image(&[sparse(1, 1 << 30)]));
-    let store =
-        shoal_image::ImageStore::open(&disk.path(), RegistryConfig::default()).await.unwrap();
-    let reference = crate::reference(&server.name("app:1"));
-    store.pull(&reference, &crate::amd64(), &Logins::default(), |_| ()).await.unwrap();
-    assert!(store.verify(None).await.unwrap()[0].reason.contains("larger than the disk"));
+    let (server, store) = (Server::start().await, Store::new().await);
+    server.push("app", "1", &image(&[sparse(1, 1 << 40)]));
+    store.pull(&server.name("app:1")).await.unwrap();
+    let patience = std::time::Duration::from_secs(1);
+    assert!(tokio::time::timeout(patience, store.store.verify(None)).await.is_err());
+    // What it has unpacked for that goes.
+    store.settles(1, 3).await;
 }
 
 async fn leaves_room(large: Layer) {

@@ -23,7 +23,7 @@ use crate::sys;
 /// Links that are followed in one path (path_resolution(7)).
 pub(crate) const MOST_LINKS: usize = 40;
 
-/// Of all walks together; some seconds of a processor. Each name takes one for each folder above it and for each mount
+/// Of all walks together; some seconds of a processor. Each name takes one for each folder above it and for every 16 mounts
 /// so far. An image's volumes and links could have it take hours, outside of the container's limits for a copy.
 const MOST_STEPS: usize = 16_000_000;
 
@@ -261,7 +261,7 @@ impl Walk<'_> {
         const OF_A_NAME: usize = 32;
         for part in path.components() {
             let depth = self.here.components().count();
-            self.nesting.take_steps(OF_A_NAME + depth + self.nesting.outers.len())?;
+            self.nesting.take_steps(OF_A_NAME + depth + self.nesting.outers.len() / 16)?;
             match part {
                 Component::RootDir => self.here = "/".into(),
                 Component::ParentDir => drop(self.here.pop()),
