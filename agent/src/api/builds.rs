@@ -25,6 +25,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::build::Commands;
@@ -189,10 +190,8 @@ impl Builds for BuildsApi {
                 }
             };
             let work = async {
-                let receive = tokio::spawn(receive(parts, coming));
-                let built = images.build(runner, request, progress).await;
-                receive.abort();
-                built
+                let _receive = AbortOnDropHandle::new(tokio::spawn(receive(parts, coming)));
+                images.build(runner, request, progress).await
             };
             let built = tokio::select! {
                 (built, ()) = async { tokio::join!(work, tell) } => built,

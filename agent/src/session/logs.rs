@@ -9,8 +9,8 @@ use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{LogEntry, LogOptions, LogStream, LogSubscription, PublishLogsRequest};
 use shoal_runtime::{LogQuery, LogReader};
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::node::Node;
@@ -35,7 +35,7 @@ pub(super) struct Publishers {
     /// Made when they are needed.
     connections: Vec<Channel>,
     /// With the number of the connection.
-    running: BTreeMap<String, (usize, JoinHandle<()>)>,
+    running: BTreeMap<String, (usize, AbortOnDropHandle<()>)>,
 }
 
 impl Publishers {
@@ -46,15 +46,13 @@ impl Publishers {
     pub(super) fn take(&mut self, subscription: LogSubscription) {
         self.running.retain(|_, (_, publisher)| !publisher.is_finished());
         if subscription.close {
-            if let Some((_, publisher)) = self.running.remove(&subscription.id) {
-                publisher.abort();
-            }
+            self.running.remove(&subscription.id);
             return;
         }
         let id = subscription.id.clone();
         let number = self.least_used();
         let publisher = publish(self.node.clone(), self.connections[number].clone(), subscription);
-        self.running.insert(id, (number, tokio::spawn(publisher)));
+        self.running.insert(id, (number, AbortOnDropHandle::new(tokio::spawn(publisher))));
     }
 
     /// The number of a connection that is there.
@@ -69,21 +67,14 @@ impl Publishers {
     }
 }
 
-impl Drop for Publishers {
-    fn drop(&mut self) {
-        self.running.values().for_each(|(_, publisher)| publisher.abort());
-    }
-}
-
 async fn publish(node: Node, channel: Channel, subscription: LogSubscription) {
     let (sender, stream) = mpsc::channel(BACKLOG);
-    let read = tokio::spawn(read(node, subscription, sender));
+    let _read = AbortOnDropHandle::new(tokio::spawn(read(node, subscription, sender)));
     let mut client = DispatcherClient::new(channel);
     if let Err(error) = client.publish_logs(ReceiverStream::new(stream)).await {
         // The reader has gone, mostly.
         tracing::debug!(%error, "log subscription");
     }
-    read.abort();
 }
 
 /// One task's log.

@@ -12,6 +12,7 @@ use shoal_runtime::ExitStatus;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::run::{Ending, Run};
 use super::{Single, Singles, now};
@@ -192,11 +193,9 @@ async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Op
     loop {
         // The end may have been recorded by an agent before this one.
         if !is_between_runs(&single) {
-            let checks = watch_health(&singles, &single);
+            let checks = watch_health(&singles, &single).map(AbortOnDropHandle::new);
             let exit = singles.node().runtime.wait(&single.id).await.ok().flatten();
-            if let Some(checks) = checks {
-                checks.abort();
-            }
+            drop(checks);
             end(&singles, &single, &run, exit).await;
             if run_time(&single.state()) >= GOOD_RUN {
                 wait = FIRST_WAIT;

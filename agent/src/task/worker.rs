@@ -10,6 +10,7 @@ use shoal_proto::time::timestamp;
 use shoal_proto::v1::{ContainerSpec, Health, Network, Task, TaskState, TaskStatus};
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::stop::stop;
 use super::{assigned, cleanup, container, disowned, fence, inheritance};
@@ -299,7 +300,8 @@ impl Worker {
         tokio::pin!(overtaken);
         let (verdicts, mut inbox) = tokio::sync::mpsc::channel(1);
         let checks = check
-            .map(|check| tokio::spawn(health::run(self.node.clone(), id.clone(), check, verdicts)));
+            .map(|check| tokio::spawn(health::run(self.node.clone(), id.clone(), check, verdicts)))
+            .map(AbortOnDropHandle::new);
         let exit = node.runtime.wait(&id);
         tokio::pin!(exit);
         let end = loop {
@@ -333,9 +335,7 @@ impl Worker {
                 },
             }
         };
-        if let Some(checks) = checks {
-            checks.abort();
-        }
+        drop(checks);
         match end {
             End::Exited(_) => {}
             End::Unwanted | End::Unhealthy(_) | End::Overtaken(_) => {

@@ -419,3 +419,32 @@ fn a_containers_input_ends_while_an_exec_goes_on() {
     assert!(client.wait().unwrap().success());
     end(other);
 }
+
+#[test]
+fn no_log_stays_open_when_who_has_followed_a_service_goes() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    agent.must(&[
+        "service",
+        "create",
+        "-q",
+        "--name",
+        "web",
+        "busybox",
+        "sh",
+        "-c",
+        "echo up; sleep 600",
+    ]);
+    let is_open = || {
+        let all = fs::read_dir(format!("/proc/{}/fd", agent.pid())).unwrap().flatten();
+        let logs = agent.dir().join("data/logs");
+        all.flat_map(|one| fs::read_link(one.path())).any(|file| file.starts_with(&logs))
+    };
+    let follower = spawn(&agent, &["service", "logs", "-f", "web"]);
+    until("it is read", is_open, |is| *is);
+    end(follower);
+    until("it is closed", is_open, |is| !is);
+}
