@@ -356,7 +356,9 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         .context("can't read the tasks' statuses")?;
     let subnet = config.data_dir.join("agent/subnet");
     let fabric = Fabric::open(network.clone(), &subnet).await?;
-    images.set_apart(fabric.apart());
+    // Unlike a build's commands, a registry reaches no container of the node's own network either.
+    let (is_apart, own) = (fabric.apart(), ipnet::IpNet::from(fabric.network().subnet));
+    images.set_apart(move |address| is_apart(address) || own.contains(&address));
     let hosts = Hosts::open(config.data_dir.join("agent/hosts"));
     let written = WrittenFolders::open(
         config.data_dir.join("agent/written.list"),

@@ -19,6 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRIES: u32 = 3;
 /// Between the first checks of a container that is not healthy yet; doubles with each.
 const EARLY: Duration = Duration::from_millis(100);
+/// Between two checks at the least, where the image alone asks for less: part of their work is the agent's, beyond all limits.
+const IMAGES_SHORTEST: Duration = Duration::from_millis(250);
 /// Between two reports of checks that fail.
 const QUIET: Duration = Duration::from_secs(1);
 /// Between two looks at whether a container is paused.
@@ -66,13 +68,15 @@ impl Check {
             let set = own.into_iter().chain([image]).find(|set| !set.is_zero());
             set.unwrap_or(default)
         };
+        let paced =
+            |asked: Duration| if asked.is_zero() { asked } else { asked.max(IMAGES_SHORTEST) };
         let retries = [check.retries, image.retries].into_iter().find(|retries| *retries > 0);
         Some(Self {
             args,
-            interval: or(&check.interval, image.interval, INTERVAL),
+            interval: or(&check.interval, paced(image.interval), INTERVAL),
             timeout: or(&check.timeout, image.timeout, TIMEOUT),
             start_period: or(&check.start_period, image.start_period, Duration::ZERO),
-            start_interval: or(&check.start_interval, image.start_interval, START_INTERVAL),
+            start_interval: or(&check.start_interval, paced(image.start_interval), START_INTERVAL),
             retries: retries.unwrap_or(RETRIES),
         })
     }
@@ -155,7 +159,7 @@ pub(crate) async fn run(node: Node, id: String, check: Check, verdicts: mpsc::Se
                 }
             }
         }
-        // Each verdict is written to the disk, and an image may ask for a check each nanosecond.
+        // Each verdict is written to the disk, however short the interval is.
         let least = if failures >= check.retries { QUIET } else { Duration::ZERO };
         tokio::time::sleep(check.pause(started.elapsed(), was_healthy, early).max(least)).await;
         early = early.saturating_mul(2);
@@ -232,6 +236,14 @@ pub(super) fn failure(code: i32, output: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_image_is_not_checked_without_a_pause() {
+        let (test, interval) = (vec!["CMD".into(), "true".into()], Duration::from_nanos(1));
+        let image = HealthCheck { test, interval, ..HealthCheck::default() };
+        let check = Check::of(&ContainerSpec::default(), Some(&image)).unwrap();
+        assert_eq!((check.interval, check.start_interval), (IMAGES_SHORTEST, START_INTERVAL));
+    }
 
     #[test]
     fn failures_count_from_when_dockers_first_check_would_come() {
