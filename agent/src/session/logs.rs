@@ -107,11 +107,15 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
     loop {
         let mut entries = std::mem::take(&mut unread);
         let (share, mut more) = (BATCH_BYTES.div_ceil(sources.len().max(1)), false);
-        for source in &mut sources {
+        sources.retain_mut(|source| {
+            let is_deleted = source.reader.as_ref().is_some_and(LogReader::is_cut_short);
             let taken = source.take(&own, share);
+            // As long as it is open, a log that has been deleted keeps its room.
+            let is_over = is_deleted && taken.is_empty();
             more |= taken.len() >= BATCH || bytes(&taken) >= share;
             entries.extend(taken);
-        }
+            !is_over
+        });
         entries.sort_by_key(|entry| entry.time.map(|time| (time.seconds, time.nanos)));
         while !entries.is_empty() {
             let rest = entries.split_off(fitting(&entries));
@@ -126,6 +130,10 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
             // Also says that there was nothing, when there was nothing.
             send(Vec::new()).await;
             return;
+        }
+        if sources.is_empty() {
+            // The manager would take an end for a lost node.
+            return sender.closed().await;
         }
         tokio::time::sleep(POLL).await;
     }

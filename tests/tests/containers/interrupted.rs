@@ -421,7 +421,7 @@ fn a_containers_input_ends_while_an_exec_goes_on() {
 }
 
 #[test]
-fn no_log_stays_open_when_who_has_followed_a_service_goes() {
+fn no_log_stays_open_beyond_its_follower_or_its_task() {
     let _turn = turn();
     if skip() {
         return;
@@ -436,7 +436,7 @@ fn no_log_stays_open_when_who_has_followed_a_service_goes() {
         "busybox",
         "sh",
         "-c",
-        "echo up; sleep 600",
+        "trap exit TERM; echo up; sleep 600 & wait",
     ]);
     let is_open = || {
         let all = fs::read_dir(format!("/proc/{}/fd", agent.pid())).unwrap().flatten();
@@ -447,4 +447,10 @@ fn no_log_stays_open_when_who_has_followed_a_service_goes() {
     until("it is read", is_open, |is| *is);
     end(follower);
     until("it is closed", is_open, |is| !is);
+    let follower = spawn(&agent, &["service", "logs", "-f", "web"]);
+    until("it is read again", is_open, |is| *is);
+    agent.must(&["service", "scale", "web=0"]);
+    until("it has gone", || agent.must(&["ps", "-aq"]), String::is_empty);
+    until("it is closed with its task", is_open, |is| !is);
+    end(follower);
 }
