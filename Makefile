@@ -10,7 +10,7 @@ help:
 	@echo "make dockerfiles   build projects in C, Rust, Python and JavaScript, also with Docker and podman, and compare the images"
 	@echo "make kills         kill pulls, pushes, commits and builds at many moments, and check the store each time"
 	@echo "make escapes       try known escapes from containers, also where defences are taken away"
-	@echo "make test-vm       run all of the runtime's tests with cgroup v2 alone, in a virtual machine"
+	@echo "make test-vm       run all of the runtime's tests, and the known escapes, with cgroup v2 alone, in a virtual machine"
 	@echo "make test-package  install, upgrade and remove the package in a Debian made on the spot"
 	@echo "make sim           run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
 	@echo "make fuzz          try to break what reads images, compose files, Dockerfiles and requests, SECONDS_EACH (60) for each target"
@@ -45,6 +45,7 @@ escapes:
 
 test-vm:
 	@scripts/vm.sh runtime
+	@SHOAL_PROFILE=release SHOAL_VM_TIMEOUT=3600 scripts/vm.sh isolation
 
 test-package:
 	@scripts/package-test.sh

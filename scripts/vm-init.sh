@@ -69,6 +69,12 @@ example() {
     ip link del up0
 }
 
+isolation() {
+    chmod 1777 /tmp
+    /tests/isolation --test-threads 1 "$@" || stop "the suite of escapes failed"
+    [ $# != 0 ] || /tests/agents containers::kernel || stop "the tests of containers failed"
+}
+
 volumes() {
     /tests/agents --ignored --test-threads 1 shares:: "$@" || stop "the tests of volumes on servers failed"
 }

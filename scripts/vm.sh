@@ -5,6 +5,7 @@
 #   scripts/vm.sh                  of the first part what depends on cgroups, and the second
 #   scripts/vm.sh runtime WORD…    the runtime's tests
 #   scripts/vm.sh example          an agent that deploys the example, and is killed and started again
+#   scripts/vm.sh isolation WORD…  the known escapes, and what else of a container is the kernel's, through an agent
 #   scripts/vm.sh volumes WORD…    volumes on servers of NFS and SMB
 #   scripts/vm.sh docker WORD…     the comparison with Docker
 #   scripts/vm.sh package          the package's test, on a Debian that systemd runs
@@ -14,7 +15,7 @@ cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 case ${1:-} in
-'' | runtime | example | volumes | docker | boot) ;;
+'' | runtime | example | isolation | volumes | docker | boot) ;;
 package) VM=1 exec scripts/package-test.sh ;;
 *) sed -n '2,/^cd/s/^# \{0,1\}//p' scripts/vm.sh >&2 && exit 2 ;;
 esac
@@ -123,9 +124,18 @@ pack_tests() {
 SHOAL_REQUIRE_PRIVILEGED=1
 SHOAL_TEST_PATIENCE=${SHOAL_TEST_PATIENCE:-8}
 SHOAL_PROFILE=$profile
+SHOAL_SWAPS=${SHOAL_SWAPS:-500}
 SHOAL_DOCKER_ANSWERS=/tests/answers.json
 SETTINGS
     install -m 755 scripts/vm-init.sh "$root/init"
+}
+
+pack_attacks() {
+    local program
+    need docker-registry docker-registry
+    tests/attacker/build.sh "$root$PWD/target/test-images"
+    put "$(tests isolation)" /tests/isolation
+    for program in docker-registry mount umount setpriv unshare; do put "$(type -P "$program")" /usr/bin/; done
 }
 
 # PROGRAM: has the systemd of a Debian run it, as a service that does not end with the others when the system goes down.
@@ -170,6 +180,7 @@ if [ "${1:-}" = boot ]; then
 else
     root=$dir/root
     pack_tests "$@"
+    if [ "${1:-}" = isolation ]; then pack_attacks; fi
 fi
 mkdir -p "$root/usr/lib/modules"
 cp -r "$packages/lib/modules/$version" "$root/usr/lib/modules/"
