@@ -118,9 +118,13 @@ async fn push(
 
 /// The layers of images, each once, lowest first.
 fn layers(index: &Index, ids: &[Digest]) -> Vec<Digest> {
-    let mut seen = BTreeSet::new();
     let all = ids.iter().filter_map(|id| index.images.get(id)).flat_map(|image| &image.layers);
-    all.filter(|layer| seen.insert(*layer)).cloned().collect()
+    distinct(all).cloned().collect()
+}
+
+fn distinct<'a>(all: impl Iterator<Item = &'a Digest>) -> impl Iterator<Item = &'a Digest> {
+    let mut seen = BTreeSet::new();
+    all.filter(move |digest| seen.insert(*digest))
 }
 
 /// An image's parts on their way to a repository.
@@ -195,13 +199,15 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// An index, and the ids of the images in it.
+/// An index, and the ids of the images in it: each once, however often it is listed.
 type Listed = (Option<(Digest, Bytes)>, Vec<Digest>);
 
 /// An index of images as they are packed by now.
 fn renewed(list: (Digest, Bytes), bundles: &[Bundle], index: &Index) -> (Digest, Bytes) {
     let is_same = match manifest::read(None, &list.1) {
-        Ok(Document::Index(old)) => old.digests().eq(bundles.iter().map(|one| &one.manifest.0)),
+        Ok(Document::Index(old)) => {
+            distinct(old.digests()).eq(bundles.iter().map(|one| &one.manifest.0))
+        }
         _ => false,
     };
     if is_same {
@@ -231,7 +237,9 @@ impl Inner {
             all.find(|(_, one)| one.documents.contains(manifest)).map(|(id, _)| id.clone())
         };
         match list.digests().map(image).collect::<Option<Vec<Digest>>>() {
-            Some(all) if all.len() > 1 => Ok((Some((top, bytes.into())), all)),
+            Some(all) if all.len() > 1 => {
+                Ok((Some((top, bytes.into())), distinct(all.iter()).cloned().collect()))
+            }
             _ => alone,
         }
     }

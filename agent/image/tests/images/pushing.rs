@@ -112,6 +112,25 @@ async fn somebody_elses_index_that_lists_an_image_is_not_pushed_with_it() {
     assert_eq!(push(&store, &name).await.unwrap().0, good.digest());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_that_an_index_lists_again_and_again_is_pushed_once() {
+    if cannot_run() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let built = image_for("amd64", &[layer(&[("a", "x")], Packed::Gzip)]);
+    let list = index(&[("amd64", &built); 20]);
+    server.push("app", "one", &built);
+    server.push("copy", "one", &built);
+    server.manifest("app", "all", INDEX, &list);
+    server.manifest("copy", "all", INDEX, &list);
+    store.pull(&server.name("app:all")).await.unwrap();
+    let name = server.name("copy:all");
+    store.store.tag(&server.name("app:all"), &reference(&name)).await.unwrap();
+    assert_eq!(push(&store, &name).await.unwrap().0, Digest::of(&list));
+    assert_eq!(server.asked(&format!("copy/blobs/{}", built.id())), 1);
+}
+
 /// Passes on to a registry, and cuts the first `cuts` connections that have brought as many bytes.
 async fn cutting(to: u16, cuts: usize, bytes: usize) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
