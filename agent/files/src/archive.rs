@@ -14,7 +14,8 @@ mod sparse;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::{self, BufRead, Read, Write};
+use std::fs::File;
+use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -53,6 +54,12 @@ pub enum TarError {
     Kind { path: String, kind: char },
     #[error("the tar archive can't be read: {0}")]
     Read(#[source] Arc<io::Error>),
+}
+
+/// Whether bytes begin with a header. Its first bytes are a file's name, which may be any format's magic number.
+#[must_use]
+pub fn is_plain(start: &[u8]) -> bool {
+    start.get(..BLOCK).map(tar::Header::from_byte_slice).is_some_and(header::has_checksum)
 }
 
 impl From<TarError> for io::Error {
@@ -217,12 +224,37 @@ impl<R: BufRead> Archive<R> {
     ///
     /// # Errors
     /// As of [`Self::data`].
-    pub fn copy(&mut self, entry: &Entry, mut output: impl Write) -> io::Result<()> {
+    pub fn copy(&mut self, entry: &Entry, output: impl Write) -> io::Result<()> {
+        let zeros = |output: &mut _, length| io::copy(&mut io::repeat(0).take(length), output);
+        self.copy_with(entry, output, zeros)
+    }
+
+    /// The same to a new file, where holes stay holes: one header can tell of terabytes.
+    ///
+    /// # Errors
+    /// As of [`Self::data`].
+    pub fn fill(&mut self, entry: &Entry, file: &File) -> io::Result<()> {
+        if entry.sparse.is_some() {
+            file.set_len(entry.size)?;
+        }
+        self.copy_with(entry, file, |file, length| {
+            file.seek(SeekFrom::Current(length.cast_signed()))
+        })
+    }
+
+    fn copy_with<W: Write>(
+        &mut self,
+        entry: &Entry,
+        mut output: W,
+        hole: impl Fn(&mut W, u64) -> io::Result<u64>,
+    ) -> io::Result<()> {
         let whole = [Segment { offset: 0, length: entry.size }];
         let end = Segment { offset: entry.size, length: 0 };
         let mut written = 0;
         for segment in entry.sparse.as_deref().unwrap_or(&whole).iter().chain([&end]) {
-            io::copy(&mut io::repeat(0).take(segment.offset - written), &mut output)?;
+            if segment.offset > written {
+                hole(&mut output, segment.offset - written)?;
+            }
             let rest = self.remaining.checked_sub(segment.length).ok_or(TarError::Sparse)?;
             self.data_until(rest, |piece| output.write_all(piece))?;
             written = segment.offset + segment.length;

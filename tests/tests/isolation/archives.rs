@@ -179,3 +179,41 @@ fn what_a_tmpfs_hides_stays_hidden_while_the_container_does_not_run() {
     assert!(!lab.host().join("private/file").exists());
     lab.agent.must(&["cp", &file, "app:/host/"]);
 }
+
+/// An archive begins with a name. Taken for zstd's skippable frame, that would make the file's content the archive.
+#[test]
+fn no_files_name_passes_for_a_compression() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    lab.start("box", &[], &["sleep", "1000"]);
+    for name in ["P*M\x18\x01\x02", "BZh.txt"] {
+        lab.agent.must(&["cp", &lab.agent.file(name, "text"), "box:/tmp/"]);
+        assert_eq!(lab.agent.must(&["exec", "box", "cat", &format!("/tmp/{name}")]), "text");
+        let layer = archive(&lab, "layer.tar", &[(EntryType::Regular, name, "")]);
+        lab.agent.must(&["image", "import", layer.to_str().unwrap(), "named"]);
+    }
+}
+
+#[test]
+fn holes_that_an_archive_tells_of_take_no_room() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&[""]);
+    lab.start("box", &["-v", &format!("{text}:/in")], &["sleep", "1000"]);
+    let path = lab.agent.dir().join("sparse.tar");
+    let mut builder = Builder::new(File::create(&path).unwrap());
+    let headers = [("GNU.sparse.size", &b"50000000"[..]), ("GNU.sparse.map", b"1,1,9000,1")];
+    builder.append_pax_extensions(headers).unwrap();
+    builder.append_path_with_name(lab.agent.file("stored", "ab"), "sparse").unwrap();
+    builder.finish().unwrap();
+    let mut copy = Command::new(binary("ctl"));
+    copy.args([
+        "--host",
+        &format!("unix://{}", lab.agent.socket().display()),
+        "cp",
+        "-",
+        "box:/in",
+    ]);
+    assert!(copy.stdin(File::open(path).unwrap()).status().unwrap().success());
+    let made = fs::read(share.join("sparse")).unwrap();
+    assert_eq!((made.len(), made[1], made[9000]), (50_000_000, b'a', b'b'));
+    assert!(fs::metadata(share.join("sparse")).unwrap().blocks() < 10_000);
+}

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, BufRead, BufReader, Read};
 
 use bzip2::bufread::MultiBzDecoder;
+use shoal_files::archive::is_plain;
 
 use super::LayerError;
 use super::growth::{ANY_ARCHIVE, Plain};
@@ -23,13 +24,14 @@ pub enum Compression {
 /// strongest level of the `zstd` command asks for and the most that it reads without being told.
 const MAX_WINDOW: u32 = 27;
 
-/// Bytes that [`Compression::detect`] wants to see.
-pub(crate) const PEEK: usize = 6;
+/// Bytes that [`Compression::detect`] wants to see: a tar header.
+pub(crate) const PEEK: usize = 512;
 
 impl Compression {
     /// Tells the compression by its magic number. Those that aren't supported are an error.
     pub(super) fn detect(start: &[u8]) -> Result<Self, LayerError> {
         match start {
+            _ if is_plain(start) => Ok(Self::None),
             [0x1f, 0x8b, ..] => Ok(Self::Gzip),
             // A frame, or a skippable frame before it (RFC 8878, 3.1).
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Ok(Self::Zstd),
@@ -73,6 +75,7 @@ pub(crate) enum Foreign {
 impl Foreign {
     pub(crate) fn detect(start: &[u8]) -> Option<Self> {
         match start {
+            _ if is_plain(start) => None,
             [b'B', b'Z', b'h', ..] => Some(Self::Bzip2),
             [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Self::Xz),
             _ => None,

@@ -216,7 +216,7 @@ impl Unpacker<'_> {
             Kind::BlockDevice => FileType::BlockDevice,
             _ => {
                 let file = folder.create(name)?;
-                archive.copy(entry, &file)?;
+                archive.fill(entry, &file)?;
                 return self.finish_one(&file, entry).map(|()| true);
             }
         };

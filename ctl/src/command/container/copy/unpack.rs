@@ -141,7 +141,7 @@ impl Place {
         let part = Part::beside(&self.at());
         let file =
             fs::File::options().write(true).create_new(true).mode(0o600).open(part.path())?;
-        archive.copy(entry, &file)?;
+        archive.fill(entry, &file)?;
         if keep_all {
             let (uid, gid) = owner(entry);
             fchown(&file, Some(uid), Some(gid))?;
