@@ -134,8 +134,9 @@ pack_attacks() {
     local program
     need docker-registry docker-registry
     tests/attacker/build.sh "$root$PWD/target/test-images"
+    mkdir -p "$root$PWD/tests" && install -D packaging/install.sh "$root$PWD/packaging/install.sh"
     put "$(tests isolation)" /tests/isolation
-    for program in docker-registry mount umount setpriv unshare; do put "$(type -P "$program")" /usr/bin/; done
+    for program in docker-registry mount umount install setpriv unshare; do put "$(type -P "$program")" /usr/bin/; done
 }
 
 # PROGRAM: has the systemd of a Debian run it, as a service that does not end with the others when the system goes down.
