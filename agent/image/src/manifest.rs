@@ -32,6 +32,10 @@ pub(crate) const MAX_LAYERS: usize = 127;
 
 /// Volumes that an image may declare: each is a folder and a mount of every container of it.
 const MAX_VOLUMES: usize = 1000;
+/// Bytes of a time, a signal or a platform.
+const MAX_WORD: usize = 255;
+/// Bytes of a path (limits.h).
+const MAX_PATH: usize = 4095;
 
 /// What is wrong with a manifest, an index or an image configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -185,7 +189,9 @@ impl Index {
 pub(crate) fn read_config(
     bytes: &[u8],
 ) -> Result<(ImageConfiguration, Vec<Digest>), ManifestError> {
+    at_most("bytes", bytes.len(), MAX_DOCUMENT as usize)?;
     let mut config: ImageConfiguration = json::read(bytes).map_err(json)?;
+    check_lengths(&config)?;
     at_most("layers", config.rootfs().diff_ids().len(), MAX_LAYERS)?;
     let volumes =
         config.config().as_ref().and_then(|run| run.volumes().as_ref()).map_or(0, Vec::len);
@@ -265,6 +271,21 @@ fn blob(descriptor: &Descriptor) -> Result<Blob, ManifestError> {
 
 fn json(error: impl ToString) -> ManifestError {
     ManifestError::Json(excerpt(&error.to_string()))
+}
+
+/// What is short in every image is copied without a thought: for each step of a build, each mount, each row of a list.
+fn check_lengths(config: &ImageConfiguration) -> Result<(), ManifestError> {
+    let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
+    let steps = config.history().iter().flatten().map(|step| step.created());
+    for time in steps.chain([config.created()]) {
+        at_most("bytes in a time", length(time), MAX_WORD)?;
+    }
+    let platform = format!("{}{}", config.os(), config.architecture());
+    at_most("bytes in its platform", platform.len() + length(config.variant()), MAX_WORD)?;
+    let Some(run) = config.config() else { return Ok(()) };
+    at_most("bytes in its stop signal", length(run.stop_signal()), MAX_WORD)?;
+    at_most("bytes in its user", length(run.user()), MAX_PATH)?;
+    at_most("bytes in its working directory", length(run.working_dir()), MAX_PATH)
 }
 
 fn at_most(what: &'static str, count: usize, limit: usize) -> Result<(), ManifestError> {

@@ -174,3 +174,22 @@ fn the_line_of_a_health_check_is_for_the_images_own_shell() {
     assert_eq!(test(json!(null)), ["CMD-SHELL", "a | b"]);
     assert_eq!(test(json!(["/bin/bash", "-c"])), ["CMD", "/bin/bash", "-c", "a | b"]);
 }
+
+#[test]
+fn what_is_short_in_every_image_is_long_in_none() {
+    let long = "a".repeat(5000);
+    for (key, value) in [
+        ("created", json!(long)),
+        ("history", json!([{"created": long}])),
+        ("variant", json!(long)),
+        ("config", json!({"WorkingDir": long})),
+        ("config", json!({"User": long})),
+        ("config", json!({"StopSignal": long})),
+        ("author", json!(long.repeat(1000))),
+    ] {
+        let rootfs = json!({"type": "layers", "diff_ids": []});
+        let text = json!({"os": "linux", "architecture": "amd64", "rootfs": rootfs, key: value});
+        let read = read_config(text.to_string().as_bytes());
+        assert!(matches!(read, Err(ManifestError::TooMany { .. })), "{key}");
+    }
+}

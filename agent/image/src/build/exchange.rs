@@ -42,7 +42,7 @@ pub(super) type Steps = Arc<Mutex<Vec<Told>>>;
 /// all others would trust whoever has written them.
 #[derive(Default)]
 pub(super) struct Imported {
-    made: BTreeMap<Digest, Made>,
+    made: BTreeMap<Digest, Arc<Made>>,
     about: BTreeSet<Digest>,
     /// Keep their layers.
     leases: Vec<Lease>,
@@ -51,7 +51,7 @@ pub(super) struct Imported {
 impl Imported {
     /// What the first of the keys leads to that is known.
     pub(super) fn find(&self, keys: &[Digest]) -> Option<Made> {
-        keys.iter().find_map(|key| self.made.get(key).cloned())
+        keys.iter().find_map(|key| self.made.get(key).map(|made| Made::clone(made)))
     }
 
     /// Whether there is a step that does the same, on whatever.
@@ -63,8 +63,9 @@ impl Imported {
     fn add(&mut self, (steps, lease): (Vec<Told>, Lease)) {
         for Told { keys, made } in steps {
             self.about.insert(made.about.clone());
+            let made = Arc::new(made);
             for key in keys {
-                self.made.entry(key).or_insert_with(|| made.clone());
+                self.made.entry(key).or_insert_with(|| Arc::clone(&made));
             }
         }
         self.leases.push(lease);

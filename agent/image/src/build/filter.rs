@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use shoal_dockerfile::{Ignore, Matches};
 
+use crate::stop::{Stop, Stopped};
+
 /// What becomes of a file or folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -31,17 +33,24 @@ struct Rules {
 
 impl Filter {
     /// Adds rules for all that is in a folder, and what they say about a path in it.
-    pub(super) fn add(&mut self, ignore: &Arc<Ignore>, top: &Path, path: &Path) {
+    pub(super) fn add(
+        &mut self,
+        ignore: &Arc<Ignore>,
+        top: &Path,
+        path: &Path,
+        stop: &Stop,
+    ) -> Result<(), Stopped> {
         if ignore.is_empty() {
-            return;
+            return Ok(());
         }
         let below = path.strip_prefix(top).unwrap_or(path);
         let folders: Vec<&Path> = below.ancestors().collect();
-        let folders = folders.into_iter().rev().filter(|folder| !folder.as_os_str().is_empty());
-        let matches = folders.fold(Matches::default(), |above, folder| {
-            ignore.matches(&folder.to_string_lossy(), &above)
-        });
+        let mut folders = folders.into_iter().rev().filter(|folder| !folder.as_os_str().is_empty());
+        let matches = folders.try_fold(Matches::default(), |above, folder| {
+            stop.check().map(|()| ignore.matches(&folder.to_string_lossy(), &above))
+        })?;
         self.rules.push(Rules { ignore: Arc::clone(ignore), top: top.to_owned(), matches });
+        Ok(())
     }
 
     /// What becomes of what is at a path in the folder, and the rules in it if it is one.

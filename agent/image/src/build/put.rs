@@ -92,11 +92,12 @@ impl Put {
         for wanted in &self.sources {
             let tree = &wanted.from.tree;
             for (pivot, source) in self.sources(wanted, stop)? {
-                stop.check().map_err(|_| CopyError::Stopped)?;
+                let stopped = |_| CopyError::Stopped;
+                stop.check().map_err(stopped)?;
                 let (place, name) = (source.open(tree)?, source.name);
                 let is_folder = place.dir.is_some();
                 let mut filter = Filter::default();
-                filter.add(&wanted.ignore, Path::new(""), &place.path);
+                filter.add(&wanted.ignore, Path::new(""), &place.path, stop).map_err(stopped)?;
                 if filter.own(&place.path, is_folder) == Verdict::Out {
                     let is_named = clean(&wanted.path) == place.path;
                     if is_named {
@@ -110,7 +111,7 @@ impl Put {
                 }
                 if is_folder {
                     let below = if self.parents { &pivot } else { &place.path };
-                    filter.add(&self.exclude, below, &place.path);
+                    filter.add(&self.exclude, below, &place.path, stop).map_err(stopped)?;
                 }
                 if self.parents {
                     let (from, manner) = (&wanted.from, &self.manner);
