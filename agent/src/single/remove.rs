@@ -21,6 +21,10 @@ impl Singles {
         force: bool,
         volumes: bool,
     ) -> Result<(), SingleError> {
+        if force && single.record().stopping.is_some() {
+            // That stop may have any time left. Where this fails, it is waited for.
+            let _ = self.kill(single, nix::libc::SIGKILL).await;
+        }
         let _busy = single.busy.lock().await;
         if !lock(&self.shared.list).contains_key(&single.id) {
             return Ok(());

@@ -454,3 +454,23 @@ fn no_log_stays_open_beyond_its_follower_or_its_task() {
     until("it is closed with its task", is_open, |is| !is);
     end(follower);
 }
+
+#[test]
+fn a_removal_by_force_waits_for_no_stop() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let script = "trap 'echo asked' TERM; echo up; while :; do sleep 0.1; done";
+    let log = || agent.ctl(&["logs", "web"]).stdout;
+    for command in ["stop", "restart"] {
+        agent.must(&["run", "-d", "--name", "web", "busybox", "sh", "-c", script]);
+        until("it is up", log, |log| log.contains("up"));
+        let patient = spawn(&agent, &[command, "-t", "100", "web"]);
+        until("it is asked to end", log, |log| log.contains("asked"));
+        let forced = spawn(&agent, &["rm", "-f", "web"]);
+        until("it has gone", || agent.must(&["ps", "-aq"]), String::is_empty);
+        [patient, forced].into_iter().for_each(end);
+    }
+}
