@@ -72,7 +72,8 @@ impl Written {
         for (kind, paths) in [(FOLDER, &self.folders), (GUARDED, &self.guarded)] {
             for path in paths {
                 bytes.extend([0, kind]);
-                bytes.extend(path.as_os_str().as_bytes());
+                // No path has a zero, and what follows one would be another entry.
+                bytes.extend(path.as_os_str().as_bytes().iter().take_while(|byte| **byte != 0));
             }
         }
         bytes

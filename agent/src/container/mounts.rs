@@ -67,7 +67,7 @@ pub(crate) fn wanted(
 }
 
 fn target(text: &str) -> Result<PathBuf, String> {
-    if !text.starts_with('/') {
+    if !text.starts_with('/') || text.contains('\0') {
         return Err(format!("mount target {:?} is not an absolute path", excerpt(text)));
     }
     match clean(Path::new(text)) {
@@ -385,6 +385,7 @@ mod tests {
         };
         assert_eq!(shown(&twice, &[]), Err::<Vec<_>, _>("two mounts at /x".to_owned()));
         assert!(shown(&ContainerSpec::default(), &["data"]).is_err());
+        assert!(shown(&ContainerSpec::default(), &["/a\0b"]).is_err());
         assert!(shown(&ContainerSpec::default(), &[&"/a".repeat(2048)]).is_err());
     }
 
