@@ -12,12 +12,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{
     AtFlags, Dev, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid,
-    chownat, linkat, openat, openat2, readlinkat, statat,
+    chownat, linkat, openat, readlinkat, statat,
 };
 use rustix::io::Errno;
-
-/// How often a path is walked anew while others change what it leads through.
-const MOST_TRIES: usize = 100;
 
 /// A folder, open for what is beneath it.
 #[derive(Debug)]
@@ -50,17 +47,7 @@ impl Folder {
         flags: OFlags,
         resolve: ResolveFlags,
     ) -> io::Result<OwnedFd> {
-        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-        let mut tries = 0;
-        loop {
-            tries += 1;
-            match openat2(&self.0, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
-                // Somebody has renamed a folder on the way of a `..` (openat2(2), "EAGAIN"), or holds the
-                // file by a lease, which may take long to end.
-                Err(Errno::AGAIN) if tries < MOST_TRIES => {}
-                opened => return Ok(opened?),
-            }
-        }
+        crate::resolve(self, path, flags, resolve)
     }
 
     /// Opens what a path means to those whose root this is: neither links nor `..` lead out, and magic

@@ -5,12 +5,13 @@
 use std::time::Duration;
 
 use oci_spec::image::{Arch, Descriptor, ImageConfiguration, ImageIndex, ImageManifest};
+use shoal_files::MAX_PATH;
+use shoal_files::excerpt::excerpt;
 use shoal_proto::platform::Platform;
 
 use crate::digest::{Digest, DigestError};
 use crate::image::HealthCheck;
 use crate::json;
-use shoal_files::excerpt::excerpt;
 
 pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 pub(crate) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -34,8 +35,6 @@ pub(crate) const MAX_LAYERS: usize = 127;
 const MAX_VOLUMES: usize = 1000;
 /// Bytes of a time, a signal or a platform.
 const MAX_WORD: usize = 255;
-/// Bytes of a path (limits.h).
-const MAX_PATH: usize = 4095;
 
 /// What is wrong with a manifest, an index or an image configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -19,7 +19,7 @@ use std::time::Duration;
 use nix::fcntl::OFlag;
 use nix::sys::pthread::pthread_kill;
 use nix::sys::signal::Signal;
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{OFlags, ResolveFlags};
 use tokio::io::copy_bidirectional;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -109,7 +109,7 @@ fn hold_by_no_link(path: &Path) -> io::Result<File> {
     let (root, rest): (PathBuf, PathBuf) =
         (path.iter().take(parts).collect(), path.iter().skip(parts).collect());
     let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
-    Ok(openat2(hold(&root)?, rest, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how)?.into())
+    Ok(shoal_files::resolve(hold(&root)?, &rest, OFlags::PATH, how)?.into())
 }
 
 /// A short name: that of a socket has 107 bytes at the most (unix(7)), and folders may have long ones.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
 use std::path::{Component, Path, PathBuf};
 
-use nix::libc::PATH_MAX;
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use rustix::fs::FileType;
+use shoal_files::MAX_PATH;
 use shoal_files::excerpt::excerpt;
 use shoal_files::{Folder, kind, split};
 use shoal_image::{Snapshot, remove_tree};
@@ -74,7 +74,7 @@ fn target(text: &str) -> Result<PathBuf, String> {
         target if target == Path::new("/") => {
             Err(format!("mount target {:?} is the root itself", excerpt(text)))
         }
-        target if target.as_os_str().len() >= PATH_MAX as usize => {
+        target if target.as_os_str().len() > MAX_PATH => {
             Err(format!("mount target {:?} is longer than a path can be", excerpt(text)))
         }
         target => Ok(target),

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::thread;
 
 use serde_json::json;
 
@@ -171,7 +172,34 @@ fn no_image_has_its_links_walked_without_end() {
             symlink(target, root.join(format!("{deep}{link}"))).unwrap();
         }
     });
-    lab.agent.must(&["create", "--name", "maze", &image]);
-    let copied = lab.ctl(&["cp", "maze:/etc/passwd", "-"]);
-    assert!(copied.stderr.contains("take too long to follow"), "{copied:?}");
+    // On a busy host the kernel leaves the first walk to the agent too.
+    let mut refused = lab.ctl(&["create", "--name", "maze", &image]);
+    if refused.code == 0 {
+        refused = lab.ctl(&["cp", "maze:/etc/passwd", "-"]);
+    }
+    assert!(refused.stderr.contains("take too long to follow"), "{refused:?}");
+}
+
+#[test]
+fn renames_elsewhere_on_the_host_keep_no_container_from_starting() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let image = lab.image("linked", json!({"Volumes": {"/link/data": {}}}), |root| {
+        fs::create_dir_all(root.join("real/data")).unwrap();
+        fs::write(root.join("real/data/file"), "filled").unwrap();
+        symlink(format!("{}real", "real/../".repeat(300)), root.join("link")).unwrap();
+    });
+    let one = lab.agent.file("one", "");
+    let other = format!("{one}.renamed");
+    thread::scope(|scope| {
+        let runs = scope.spawn(|| {
+            for _ in 0..5 {
+                let run = ["run", "--rm", "-w", "/link", &image, "cat", "data/file"];
+                assert_eq!(lab.agent.must(&run), "filled");
+            }
+        });
+        while !runs.is_finished() {
+            fs::rename(&one, &other).unwrap();
+            fs::rename(&other, &one).unwrap();
+        }
+    });
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 use shoal_files::written::Written;
-use shoal_files::{Folder, Memory, Source, kind, regular};
+use shoal_files::{Folder, MAX_PATH, Memory, Source, kind, regular};
 
 use crate::layer::{OPAQUE, attribute, is_whiteout};
 
@@ -22,8 +22,6 @@ use crate::layer::{OPAQUE, attribute, is_whiteout};
 const MOST_LINKS: usize = 40;
 /// Longest text that is read: a Dockerfile, /etc/passwd.
 const MOST_TEXT: u64 = 4 << 20;
-/// Bytes of the longest path that the kernel takes (path_resolution(7)).
-const LONGEST: usize = 4095;
 /// Folders that are open on the way to one: how deep they lie in each other, and in how many layers, is up to
 /// whoever has made them.
 const MOST_OPEN: usize = 1 << 14;
@@ -301,10 +299,10 @@ impl Dir {
 
 /// Refuses a path that is longer than any can be.
 pub(super) fn fits(path: &Path) -> io::Result<()> {
-    if path.as_os_str().len() <= LONGEST {
+    if path.as_os_str().len() <= MAX_PATH {
         return Ok(());
     }
-    let why = format!("a path has {LONGEST} bytes at the most");
+    let why = format!("a path has {MAX_PATH} bytes at the most");
     Err(io::Error::new(io::ErrorKind::InvalidFilename, why))
 }
 

@@ -5,8 +5,10 @@
 //! Handles are kept, since an archive's neighbours share their directory.
 
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -86,23 +88,19 @@ impl Directories {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let open = |links| {
             let how = ResolveFlags::IN_ROOT | links;
-            rustix::fs::openat2(&*self.root, path, flags, Mode::empty(), how)
+            shoal_files::resolve(&*self.root, Path::new(OsStr::from_bytes(path)), flags, how)
         };
         match open(ResolveFlags::NO_SYMLINKS) {
-            Err(Errno::LOOP | Errno::AGAIN | Errno::INTR) => {}
-            result => return Ok(result?),
+            Err(error) if is(&error, Errno::LOOP) => {}
+            result => return result,
         }
-        while !self.for_links.is_zero() {
-            let before = worked();
-            let result = open(ResolveFlags::NO_MAGICLINKS);
-            self.for_links = self.for_links.saturating_sub(worked().saturating_sub(before));
-            match result {
-                // Something on the machine was renamed while a link's `..` was followed: try again.
-                Err(Errno::AGAIN | Errno::INTR) => {}
-                result => return Ok(result?),
-            }
+        if self.for_links.is_zero() {
+            return Err(io::Error::other("the archive's links take too long to follow"));
         }
-        Err(io::Error::other("the archive's links take too long to follow"))
+        let before = worked();
+        let result = open(ResolveFlags::NO_MAGICLINKS);
+        self.for_links = self.for_links.saturating_sub(worked().saturating_sub(before));
+        result
     }
 
     /// Keeps a handle of a directory that the caller has opened.
