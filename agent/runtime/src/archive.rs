@@ -15,7 +15,6 @@ mod view;
 use std::fs;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -27,7 +26,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use oci_spec::runtime::Mount;
 use serde::{Deserialize, Serialize};
 use shoal_files::Folder;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use copies::Copier;
@@ -44,7 +43,7 @@ use crate::layer::{self, Mounted};
 use crate::plan::{IdRange, Rootfs};
 use crate::root::NotMade;
 use crate::shim::user_namespace;
-use crate::{shim, sys};
+use crate::{protocol, shim, sys};
 
 /// `argv[0]` of such a process.
 const NAME: &str = "shoal-files";
@@ -130,7 +129,7 @@ pub struct ArchiveProcess {
 
 impl ArchiveProcess {
     /// `layer` is what the container writes to, with a claim where it is to be mounted.
-    pub(crate) fn start(
+    pub(crate) async fn start(
         program: &Path,
         files: &Files,
         (layer, claim): (&Path, Option<Mounted>),
@@ -138,13 +137,18 @@ impl ArchiveProcess {
         copies: &Copies,
     ) -> io::Result<Self> {
         let mut command = Command::new(program);
-        command.arg0(NAME).arg(serde_json::to_string(&(files, layer, archive))?);
-        command.env_clear().current_dir("/").kill_on_drop(true);
+        command.arg0(NAME).env_clear().current_dir("/").kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let child = command.spawn()?;
+        let mut child = command.spawn()?;
         // Its number is its own until it is waited for.
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
         let copier = copies.add(layer, sys::Process::find(pid)?, claim)?;
+        // Not as an argument: those are short, and every login reads them.
+        let work = protocol::frame(protocol::OK, &serde_json::to_vec(&(files, layer, archive))?);
+        if let Some(input) = &mut child.stdin {
+            // Its end tells why it has not listened.
+            let _ = input.write_all(&work).await;
+        }
         Ok(Self { child, _copier: copier })
     }
 
@@ -185,13 +189,10 @@ impl ArchiveProcess {
 /// Does the work when this process is one for it, and then never returns. What went wrong is on
 /// standard error, as JSON.
 pub(crate) fn run_if_asked() {
-    let mut args = std::env::args_os();
-    if args.next().is_none_or(|name| name != NAME) {
+    if std::env::args_os().next().is_none_or(|name| name != NAME) {
         return;
     }
-    let work = args.next().unwrap_or_default();
-    let work: Result<(Files, PathBuf, Archive), _> = serde_json::from_slice(work.as_bytes());
-    let done = match work {
+    let done = match read_work() {
         Ok((files, layer, archive)) => run(&files, &layer, &archive),
         Err(error) => Err(ArchiveError::Ended(error.to_string())),
     };
@@ -205,6 +206,12 @@ pub(crate) fn run_if_asked() {
         }
     };
     sys::exit_now(code)
+}
+
+/// What comes first on standard input. Without a buffer: an archive may follow.
+fn read_work() -> io::Result<(Files, PathBuf, Archive)> {
+    let mut input = fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    Ok(serde_json::from_slice(&protocol::read_frame(&mut input)?.1)?)
 }
 
 fn run(files: &Files, layer: &Path, archive: &Archive) -> Result<(), ArchiveError> {

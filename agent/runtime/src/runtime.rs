@@ -272,7 +272,7 @@ impl Runtime {
         let program = self.shared.spawner.binary().path();
         let layer = (layer, claim);
         let started = ArchiveProcess::start(&program, &files, layer, archive, &self.shared.copies);
-        started.map_err(system("start a process for the container's files"))
+        started.await.map_err(system("start a process for the container's files"))
     }
 
     /// A container's files as it has them mounted, from the end of its set-up on.

@@ -203,3 +203,14 @@ fn renames_elsewhere_on_the_host_keep_no_container_from_starting() {
         }
     });
 }
+
+#[test]
+fn no_image_keeps_its_files_from_being_copied_by_long_volumes() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let long = format!("/{}", "v".repeat(250)).repeat(14);
+    let volumes: serde_json::Map<_, _> =
+        (0..40).map(|one| (format!("{long}/{one}"), json!({}))).collect();
+    let image = lab.image("long", json!({"Cmd": ["true"], "Volumes": volumes}), |_| {});
+    lab.agent.must(&["create", "--name", "long", &image]);
+    assert!(lab.agent.must(&["cp", "long:/etc/passwd", "-"]).contains("root:"));
+}
