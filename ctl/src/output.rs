@@ -202,7 +202,8 @@ fn render(head: &[&str], rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
-        let widest = cells.map(|cell| cell.chars().count()).max().unwrap_or(0);
+        let widths = cells.map(|cell| cell.chars().count());
+        let widest = widths.filter(|width| *width <= WIDEST).max().unwrap_or(0);
         (widest + GAP).max(NARROWEST)
     };
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
@@ -212,8 +213,8 @@ fn render(head: &[&str], rows: &[Vec<String>]) -> String {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(&widths) {
             line.push_str(cell);
-            // The formatter's own widths end at 65,535.
-            line.extend(std::iter::repeat_n(' ', width - cell.chars().count()));
+            let gap = width.saturating_sub(cell.chars().count()).max(GAP);
+            line.extend(std::iter::repeat_n(' ', gap));
         }
         text.push_str(line.trim_end());
         text.push('\n');
@@ -225,6 +226,8 @@ fn render(head: &[&str], rows: &[Vec<String>]) -> String {
 const GAP: usize = 3;
 /// With them.
 const NARROWEST: usize = 10;
+/// A wider cell moves its own row alone: an image chooses both a cell's width and the number of rows.
+const WIDEST: usize = 1000;
 
 /// The beginning of an id that is enough for people.
 pub(crate) fn short(id: &str, whole: bool) -> String {
@@ -324,7 +327,7 @@ mod tests {
     fn a_cell_may_be_as_long_as_it_likes() {
         let long = "x".repeat(70_000);
         let text = render(&["A", "B"], &[vec![long.clone(), "y".to_owned()]]);
-        assert_eq!(text.lines().last(), Some(&*format!("{long}   y")));
+        assert_eq!(text, format!("A         B\n{long}   y\n"));
     }
 
     #[test]
