@@ -21,7 +21,10 @@ impl Singles {
         force: bool,
         volumes: bool,
     ) -> Result<(), SingleError> {
+        let removal = if volumes { Removal::WithVolumes } else { Removal::WithoutVolumes };
         if force && single.record().stopping.is_some() {
+            // If that stop is a restart's, no start follows.
+            self.change(single, |record| record.set_removal(removal));
             // That stop may have any time left. Where this fails, it is waited for.
             let _ = self.kill(single, nix::libc::SIGKILL).await;
         }
@@ -36,7 +39,6 @@ impl Singles {
             )));
         }
         // First of all, and the record goes last: an agent that begins meanwhile finds what is left to do in it.
-        let removal = if volumes { Removal::WithVolumes } else { Removal::WithoutVolumes };
         self.change(single, |record| record.set_removal(removal));
         if single.is_up() {
             self.stop_now(single, Some(Duration::ZERO), None, Ending::Stop).await;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use oci_spec::image::ImageConfiguration;
 use shoal_proto::time::timestamp;
-use shoal_proto::v1::{ContainerRecord, ContainerStatus};
+use shoal_proto::v1::{ContainerRecord, ContainerStatus, Removal};
 use shoal_runtime::{ConsoleReader, ConsoleWriter, ContainerState, Namespace};
 
 use super::run::{Ending, Run};
@@ -84,6 +84,9 @@ impl Singles {
         single: &Arc<Single>,
         attach: Option<bool>,
     ) -> Result<Option<Console>, Failure> {
+        if single.record().removal() != Removal::None {
+            return Err("the container is marked for removal".to_owned().into());
+        }
         if single.state().status() == ContainerStatus::Paused {
             return Err("the container is paused; unpause it".to_owned().into());
         }

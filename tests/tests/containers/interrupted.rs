@@ -473,4 +473,6 @@ fn a_removal_by_force_waits_for_no_stop() {
         until("it has gone", || agent.must(&["ps", "-aq"]), String::is_empty);
         [patient, forced].into_iter().for_each(end);
     }
+    let starts = agent.must(&["events", "--since", "1h", "--until", "0s", "-f", "event=start"]);
+    assert_eq!(starts.lines().count(), 2, "{starts}");
 }
