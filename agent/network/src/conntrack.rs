@@ -5,21 +5,15 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_sys::Socket;
 
-use crate::nft::{
-    ACKNOWLEDGE, ERROR, NESTED, REQUEST, acknowledged, attribute_into, attributes, connect, message,
-};
+use crate::dump::{self, DUMP};
+use crate::nft::{ACKNOWLEDGE, NESTED, REQUEST, attribute_into, attributes, connect, message};
 use crate::view::Family;
 
 const CONNTRACK: u16 = 1;
 const GET: u16 = CONNTRACK << 8 | 1;
 const DELETE: u16 = CONNTRACK << 8 | 2;
-/// `NLM_F_DUMP` of linux/netlink.h.
-const DUMP: u16 = 0x300;
-const DONE: u16 = 3;
-/// netlink's header and netfilter's own.
-const HEADER: usize = 20;
-/// What the kernel puts into one datagram of a dump at the most.
-const PART: usize = 64 << 10;
+/// Bytes of netfilter's own header.
+const HEADER: usize = 4;
 
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
@@ -120,15 +114,11 @@ impl Conntrack {
         let mut query = Vec::new();
         let filter = which.map(filter).unwrap_or_default();
         message(&mut query, GET, REQUEST | DUMP, family.number(), 0, &filter);
-        self.0.send(&query, 0)?;
-        let mut part = Vec::with_capacity(PART);
-        loop {
-            part.clear();
-            self.0.recv(&mut part, 0)?;
-            if take_part(&part, &mut look)? {
-                return Ok(());
+        dump::each(&self.0, &query, |entry| {
+            if let Some((flow, name)) = flow(entry) {
+                look(flow, name);
             }
-        }
+        })
     }
 
     /// Its next packet is as the first of one.
@@ -138,14 +128,7 @@ impl Conntrack {
     pub(crate) fn forget(&self, family: Family, name: &[u8]) -> io::Result<()> {
         let mut order = Vec::new();
         message(&mut order, DELETE, REQUEST | ACKNOWLEDGE, family.number(), 0, name);
-        self.0.send(&order, 0)?;
-        let mut answer = Vec::with_capacity(PART);
-        self.0.recv(&mut answer, 0)?;
-        match acknowledged(&answer) {
-            // It has ended meanwhile.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other.map(drop),
-        }
+        dump::remove(&self.0, &order)
     }
 }
 
@@ -167,25 +150,6 @@ fn filter(which: Which) -> Vec<u8> {
     filter
 }
 
-/// Shows what a datagram has of them; true after the last.
-fn take_part(mut part: &[u8], look: &mut impl FnMut(Flow, Name<'_>)) -> io::Result<bool> {
-    while let [a, b, c, d, low, high, ..] = *part {
-        let length = u32::from_ne_bytes([a, b, c, d]) as usize;
-        let Some(one) = part.get(..length).filter(|_| length >= 16) else { break };
-        match u16::from_ne_bytes([low, high]) {
-            DONE => return Ok(true),
-            ERROR => return acknowledged(one).map(|_| true),
-            _ => {
-                if let Some((flow, name)) = one.get(HEADER..).and_then(flow) {
-                    look(flow, name);
-                }
-            }
-        }
-        part = part.get(length.next_multiple_of(4)..).unwrap_or_default();
-    }
-    Ok(false)
-}
-
 fn find(body: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(body).find(|(found, _)| *found == kind).map(|(_, value)| value)
 }
@@ -203,7 +167,8 @@ fn address(tuple: &[u8], four: u16, six: u16) -> Option<IpAddr> {
     }
 }
 
-fn flow(body: &[u8]) -> Option<(Flow, Name<'_>)> {
+fn flow(entry: &[u8]) -> Option<(Flow, Name<'_>)> {
+    let body = entry.get(HEADER..)?;
     let status = u32::from_be_bytes(find(body, STATUS)?.try_into().ok()?);
     let (original, reply) = (find(body, TUPLE_ORIGINAL)?, find(body, TUPLE_REPLY)?);
     let protocol = find(find(reply, TUPLE_PROTOCOL)?, PROTOCOL_NUMBER)?;
@@ -236,6 +201,7 @@ mod tests {
     use nix::sched::{CloneFlags, unshare};
 
     use super::*;
+    use crate::dump::{DONE, take_part};
 
     const CLIENT: [u8; 4] = [9, 9, 9, 9];
 
@@ -257,7 +223,8 @@ mod tests {
         message(&mut part, CONNTRACK << 8, 0, Family::V4.number(), 0, &body);
         message(&mut end, DONE, 0, 0, 0, &[]);
         let mut found = Vec::new();
-        let mut look = |flow: Flow, name: Name<'_>| found.push((flow, name.keep()));
+        let mut look =
+            |entry: &[u8]| found.extend(flow(entry).map(|(flow, name)| (flow, name.keep())));
         assert!(!take_part(&part, &mut look).unwrap());
         assert!(take_part(&[&part[..], &end].concat(), &mut look).unwrap());
         for broken in [&part[..30], &[1, 2, 3], &[0; 40]] {

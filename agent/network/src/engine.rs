@@ -397,6 +397,12 @@ impl Engine {
         self.shared.proxy.lock().await.claim_more(owner, ports)
     }
 
+    /// The node's UDP ports where answers come for containers: who publishes one gets those. None where the kernel does not tell.
+    pub async fn udp_source_ports(&self) -> BTreeSet<u16> {
+        let ports = tokio::task::spawn_blocking(crate::flows::udp_source_ports).await;
+        ports.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
     /// Gives claimed ports up; those that a desired state has stay open.
     pub async fn release_ports(&self, owner: &str) {
         let mut proxy = self.shared.proxy.lock().await;

@@ -4,7 +4,8 @@
 //! So a client whose node has died is served by its own second try, and one with an open connection is told
 //! that it is over (RFC 9293, section 3.10.7.1) and does not wait in vain.
 //!
-//! A flow of datagrams never ends by itself, so it is forgotten when its published port leads there no more, or has begun to lead somewhere. No flow outlasts
+//! A flow is forgotten when its published port leads there no more, though the endpoint stays: that could keep it for ever, and get
+//! what is meant for the port's next holder. One of datagrams also when its port has begun to lead somewhere. No flow outlasts
 //! the node that its replies go back by, and none between two networks the moment without rules in which it has begun.
 //!
 //! A flow that has left by a port which is published later is forgotten too: it would get what clients send there. So is
@@ -12,11 +13,12 @@
 //! with it: who keeps sending would reach that port of the next one with its address.
 
 mod places;
+mod sockets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ipnet::IpNet;
 use tokio::sync::Notify;
@@ -41,6 +43,8 @@ struct Shared {
     wake: Notify,
     /// Held while flows of containers that have ended are forgotten.
     forgetting: Mutex<()>,
+    /// Of a kernel that can't abort connections.
+    warned: OnceLock<()>,
 }
 
 /// Which flows are to be looked at.
@@ -80,6 +84,8 @@ struct State {
     gone: BTreeSet<IpNet>,
     /// Addresses whose containers have ended, until their flows have been looked at. Others may have them by then.
     ended: BTreeSet<IpAddr>,
+    /// Published ports, each with an endpoint that has stayed and lost it, until their connections have been looked at.
+    unpublished: BTreeSet<(u16, IpAddr)>,
     /// Containers on silent nodes whose hosts are gone.
     given_up: BTreeSet<IpAddr>,
     /// The node's addresses, as of the last look at all flows. Not the loopback's, from where no rule leads.
@@ -89,6 +95,10 @@ struct State {
 }
 
 impl State {
+    fn is_on_network(&self, address: &IpAddr) -> bool {
+        self.places.subnets.iter().chain(&self.gone).any(|subnet| subnet.contains(address))
+    }
+
     fn keep(&self, flow: &Flow) -> bool {
         if flow.mark & MARK_MASK == MARK && !self.places.marks.contains(&flow.mark) {
             return false;
@@ -100,7 +110,9 @@ impl State {
         }
         let is_gone = self.given_up.contains(&flow.to)
             || self.gone.iter().any(|subnet| subnet.contains(&flow.to));
+        let port = self.places.published_port(flow).filter(|_| !flow.is_udp);
         !is_gone
+            && !port.is_some_and(|port| self.unpublished.contains(&(port, flow.to)))
             && !self.places.is_astray(flow)
             && self.places.keep(flow.to, flow.is_udp, flow.is_answered)
     }
@@ -130,6 +142,8 @@ impl Flows {
         state.gone.retain(|subnet| !places.subnets.contains(subnet));
         let before = std::mem::replace(&mut state.places, places);
         let mut lost = state.places.lost_since(&before);
+        state.unpublished.retain(|way| !state.places.streams.contains(way));
+        state.unpublished.extend(state.places.unpublished_since(&before));
         state.ended.extend(state.places.ended_since(&before));
         if let Look::At(places) = &mut lost {
             places.retain(|address| !state.ended.contains(address));
@@ -207,17 +221,20 @@ impl Flows {
 
     /// How many there were.
     fn forget(&self) -> io::Result<usize> {
-        let (look, gone) = {
+        let (look, gone, unpublished) = {
             let mut state = self.state();
             if !state.is_whole {
                 return Ok(0);
             }
-            (std::mem::take(&mut state.look), state.gone.clone())
+            (std::mem::take(&mut state.look), state.gone.clone(), state.unpublished.clone())
         };
         let forgotten = self.forget_ended().and_then(|sent| Ok(sent + self.forget_some(&look)?));
         let mut state = self.state();
         match &forgotten {
-            Ok(_) => state.gone.retain(|subnet| !gone.contains(subnet)),
+            Ok(_) => {
+                state.gone.retain(|subnet| !gone.contains(subnet));
+                state.unpublished.retain(|way| !unpublished.contains(way));
+            }
             // With the next.
             Err(_) => state.look.add(look),
         }
@@ -242,6 +259,12 @@ impl Flows {
     fn forget_ended(&self) -> io::Result<usize> {
         let _alone = self.shared.forgetting.lock().unwrap_or_else(PoisonError::into_inner);
         let ended = self.state().ended.clone();
+        let peers = ended.iter().filter(|address| self.state().is_on_network(address));
+        if let Err(error) = sockets::abort(&peers.copied().collect()) {
+            self.shared.warned.get_or_init(|| {
+                tracing::warn!(%error, "the node's connections outlast the containers that they are with");
+            });
+        }
         let forgotten = forget_all_of(&ended);
         // Also after a failure: later the addresses may have flows of others.
         self.state().ended.retain(|address| !ended.contains(address));
@@ -291,6 +314,17 @@ impl Flows {
         found.iter().try_for_each(|(_, name)| conntrack.forget(family, name))?;
         Ok(found.len())
     }
+}
+
+/// The node's ports that containers' datagrams have left by, and where their answers come.
+pub(crate) fn udp_source_ports() -> io::Result<BTreeSet<u16>> {
+    let (conntrack, mut ports) = (Conntrack::open()?, BTreeSet::new());
+    for family in [Family::V4, Family::V6] {
+        conntrack.each(family, None, |flow, _| {
+            ports.extend(flow.left_by.filter(|_| flow.is_udp).map(|(_, port)| port));
+        })?;
+    }
+    Ok(ports)
 }
 
 /// How the table is read for the flows of these addresses, at each of some ends; none: all of it.

@@ -12,6 +12,7 @@ mod conntrack;
 mod crowd;
 mod desired;
 mod dns;
+mod dump;
 mod engine;
 mod error;
 mod firewall;

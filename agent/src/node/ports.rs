@@ -5,7 +5,7 @@
 //! Services that ask for no number get one of 30000-32767 by the managers, which is none of those that
 //! are picked here; and an operator is refused a number that a task's status says was picked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -154,11 +154,16 @@ impl Ports {
         let sockets: Vec<PublishedPort> = numbered().filter_map(port).collect();
         node.network.claim_more(owner, &sockets).await?;
         numbered().for_each(|one| taken.add(owner, one));
+        let is_picked = |one: &PortSpec| one.published_port == 0 && is_udp(one);
+        let in_use = match wanted.iter().any(is_picked) {
+            true => node.network.udp_source_ports().await,
+            false => BTreeSet::new(),
+        };
         let mut given = Vec::with_capacity(wanted.len());
         for one in wanted {
             let mut one = one.clone();
             if one.published_port == 0 {
-                one = pick(node, owner, &taken, &one).await?;
+                one = pick(node, owner, &taken, &in_use, &one).await?;
                 taken.add(owner, &one);
             }
             given.push(one);
@@ -168,14 +173,19 @@ impl Ports {
     }
 }
 
-/// Opens the first port of its range that nobody has.
+/// Opens the first port of its range that nobody has. `in_use` by others' datagrams comes last: one container can use all.
 async fn pick(
     node: &Node,
     owner: &str,
     taken: &Taken,
+    in_use: &BTreeSet<u16>,
     wanted: &PortSpec,
 ) -> Result<PortSpec, PortError> {
-    for one in taken.free(wanted) {
+    let is_in_use = |one: &PortSpec| {
+        is_udp(one) && u16::try_from(one.published_port).is_ok_and(|port| in_use.contains(&port))
+    };
+    let unused = taken.free(wanted).filter(|one| !is_in_use(one));
+    for one in unused.chain(taken.free(wanted).filter(is_in_use)) {
         match node.network.claim_more(owner, port(&one).as_slice()).await {
             Ok(()) => return Ok(one),
             // By a program of the host's.
@@ -185,6 +195,10 @@ async fn pick(
     }
     let (from, to) = range(wanted).into_inner();
     Err(PortError::NoneFree { from, to, target: wanted.target_port, protocol: wanted.protocol() })
+}
+
+fn is_udp(port: &PortSpec) -> bool {
+    port.protocol() == PortProtocol::Udp
 }
 
 fn range(wanted: &PortSpec) -> RangeInclusive<u32> {

@@ -21,6 +21,8 @@ pub(crate) struct Places {
     pub(super) gateways: BTreeSet<IpAddr>,
     /// What takes new connections.
     pub(super) endpoints: BTreeSet<IpAddr>,
+    /// The same, and those of services to which no rule leads.
+    pub(super) serving: BTreeSet<IpAddr>,
     /// Containers of all nodes, as far as this one knows them.
     pub(super) containers: BTreeSet<IpAddr>,
     /// Those of them on this node, each with its id.
@@ -35,6 +37,8 @@ pub(crate) struct Places {
     pub(super) own_ports: BTreeSet<(IpAddr, u16)>,
     /// Where published UDP ports lead to, from whatever node.
     pub(super) ways: BTreeSet<Way>,
+    /// The other published ports, each with an endpoint.
+    pub(super) streams: BTreeSet<(u16, IpAddr)>,
     /// Of the other nodes.
     pub(super) marks: BTreeSet<u32>,
 }
@@ -80,16 +84,23 @@ impl Places {
         });
         let own = views.iter().flat_map(|view| &view.own).copied();
         let ports = || views.iter().map(|view| &view.source_ports);
-        let mut ways = BTreeSet::new();
+        let (mut ways, mut streams) = (BTreeSet::new(), BTreeSet::new());
         for service in &desired.services {
-            for port in service.ports.iter().filter(|port| port.protocol == Protocol::Udp) {
+            for port in &service.ports {
                 let (at, ports) = (port.at(), (port.published, port.target));
                 let all = service.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
-                ways.extend(all.flat_map(both).map(|to| Way { at, ports, to }));
+                let all = all.flat_map(both);
+                match port.protocol {
+                    Protocol::Udp => ways.extend(all.map(|to| Way { at, ports, to })),
+                    _ => streams.extend(all.map(|to| (port.published, to))),
+                }
             }
         }
+        let serving = desired.services.iter().flat_map(|service| &service.endpoints);
         Self {
+            serving: serving.flat_map(|one| one.addresses.values()).flat_map(both).collect(),
             ways,
+            streams,
             marks: elsewhere().flat_map(|others| &others.marks).map(|(_, mark)| *mark).collect(),
             published: ports().flat_map(|ports| &ports.published).copied().collect(),
             own_ports: ports().flat_map(|ports| &ports.own).copied().collect(),
@@ -117,7 +128,21 @@ impl Places {
         let gone = before.containers.difference(&self.containers);
         let lost = left.chain(gone).chain(self.silent.difference(&before.silent));
         let closed = before.ways.difference(&self.ways).map(|way| &way.to);
-        Look::At(lost.chain(closed).copied().collect())
+        let unpublished = self.unpublished_since(before).into_iter().map(|(_, to)| to);
+        Look::At(lost.chain(closed).copied().chain(unpublished).collect())
+    }
+
+    /// Those of [`Self::streams`] that have gone without their endpoint. One that is to stop ends its connections itself.
+    pub(super) fn unpublished_since(&self, before: &Self) -> Vec<(u16, IpAddr)> {
+        let gone = before.streams.difference(&self.streams);
+        gone.filter(|(_, to)| self.serving.contains(to)).copied().collect()
+    }
+
+    /// The node's port by which a flow was led; none: by a service's address.
+    pub(super) fn published_port(&self, flow: &Flow) -> Option<u16> {
+        let is_of_service = !self.gateways.contains(&flow.asked)
+            && self.subnets.iter().any(|one| one.contains(&flow.asked));
+        flow.ports.filter(|_| !is_of_service).map(|(port, _)| port)
     }
 
     /// Addresses whose containers have ended, here or elsewhere. Another may have one already.
@@ -162,8 +187,7 @@ impl Places {
     /// Whether datagrams are led to an endpoint by a port of the node's that does not lead there.
     pub(super) fn is_astray(&self, flow: &Flow) -> bool {
         let Flow { asked, to, ports: Some(ports), is_udp: true, .. } = *flow else { return false };
-        let is_of_service =
-            !self.gateways.contains(&asked) && self.subnets.iter().any(|one| one.contains(&asked));
+        let is_of_service = self.published_port(flow).is_none();
         let leads = |at| self.ways.contains(&Way { at, ports, to });
         self.endpoints.contains(&to) && !is_of_service && !leads(None) && !leads(Some(asked))
     }

@@ -88,7 +88,11 @@ async fn one_way(
             None => copy(source, &mut to, news).await?,
         };
         if state == Source::Ended {
-            to.shutdown().await?;
+            match to.shutdown().await {
+                // It is over already, and what it has sent may still have to be passed on.
+                Err(error) if error.kind() == ErrorKind::NotConnected => {}
+                done => done?,
+            }
             news.one_has_ended.notify_one();
             return Ok(());
         }

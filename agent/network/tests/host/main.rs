@@ -18,7 +18,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 28] = [
+const TESTS: [(&str, fn()); 30] = [
     ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
     (
         "balancing::services_lead_to_their_endpoints_alike",
@@ -89,6 +89,11 @@ const TESTS: [(&str, fn()); 28] = [
         "published::a_port_that_leads_nowhere_refuses_at_once",
         published::a_port_that_leads_nowhere_refuses_at_once,
     ),
+    (
+        "published::the_nodes_connections_end_with_their_container",
+        published::the_nodes_connections_end_with_their_container,
+    ),
+    ("published::connections_end_with_their_port", published::connections_end_with_their_port),
     (
         "published::what_is_open_goes_on_when_its_port_leads_nowhere",
         published::what_is_open_goes_on_when_its_port_leads_nowhere,

@@ -255,3 +255,66 @@ pub(crate) fn what_is_open_goes_on_when_its_port_leads_nowhere() {
         });
     }
 }
+
+/// Two ends of a connection by a port of the node's.
+fn connect(from: &Path, to: &'static str, listener: &TcpListener) -> (TcpStream, TcpStream) {
+    let client = lab::on(from, move || TcpStream::connect(to).unwrap());
+    client.set_nonblocking(true).unwrap();
+    (client, listener.accept().unwrap().0)
+}
+
+fn is_over(mut client: &TcpStream) -> bool {
+    client
+        .read(&mut [0])
+        .map_or_else(|error| error.kind() != io::ErrorKind::WouldBlock, |read| read == 0)
+}
+
+fn with_container(ports: &[u16]) -> Desired {
+    let services = desired(ports.iter().copied().map(published).collect()).services;
+    Desired { services, ..crate::guarded::desired() }
+}
+
+pub(crate) fn the_nodes_connections_end_with_their_container() {
+    for kind in FIREWALLS {
+        let (dir, container) = (tempfile::tempdir().unwrap(), lab::idle());
+        let listener = lab::on(&container, || TcpListener::bind("0.0.0.0:80").unwrap());
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            engine.apply(&with_container(&[8080])).await.unwrap();
+            engine.settled();
+            attach(&engine, "task", &container, ADDRESS).await;
+            let ways = ["127.0.0.1:8080", "10.64.0.9:80", "[::ffff:10.64.0.9]:80"];
+            let open = ways.map(|to| connect(Path::new("/proc/self/ns/net"), to, &listener));
+            engine.detach("task").await.unwrap();
+            engine
+                .apply(&Desired { networks: vec![network()], ..Desired::default() })
+                .await
+                .unwrap();
+            for (client, _) in &open {
+                until("it is over", || is_over(client), |is| *is).await;
+            }
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn connections_end_with_their_port() {
+    let outside = neighbour("up0", "192.0.2");
+    for kind in FIREWALLS {
+        let (dir, container) = (tempfile::tempdir().unwrap(), lab::idle());
+        let listener = lab::on(&container, || TcpListener::bind("0.0.0.0:80").unwrap());
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            engine.apply(&with_container(&[8080, 9090])).await.unwrap();
+            engine.settled();
+            attach(&engine, "task", &container, ADDRESS).await;
+            let (lost, _server) = connect(&outside, "192.0.2.1:8080", &listener);
+            let (mut kept, mut server) = connect(&outside, "192.0.2.1:9090", &listener);
+            engine.apply(&with_container(&[9090])).await.unwrap();
+            until("it is over", || (&lost).write(b"a").is_err(), |is| *is).await;
+            kept.write_all(b"a").and_then(|()| server.read_exact(&mut [0])).unwrap();
+            engine.detach("task").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
