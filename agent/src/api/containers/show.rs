@@ -90,7 +90,8 @@ fn summary(node: &Node, record: &ContainerRecord) -> ContainerSummary {
         (false, _) => networks.into_iter().map(|network| network.network).collect(),
     };
     let own = image.config().clone().unwrap_or_default();
-    let labels = own.labels().iter().flatten().chain(&spec.labels);
+    let of_image = own.labels().iter().flatten().filter(|(name, _)| !tells_owner(name));
+    let labels = of_image.chain(&spec.labels);
     let labels = labels.map(|(name, value)| (name.clone(), value.clone())).collect();
     ContainerSummary {
         id: record.id.clone(),
@@ -106,6 +107,12 @@ fn summary(node: &Node, record: &ContainerRecord) -> ContainerSummary {
         networks,
         ..ContainerSummary::default()
     }
+}
+
+/// Whether scripts find a service's or a stack's containers by that label: no image is to pass for one.
+fn tells_owner(label: &str) -> bool {
+    let families = ["com.docker.swarm.", "com.docker.stack.", "com.docker.compose."];
+    families.iter().any(|family| label.starts_with(family))
 }
 
 /// As executed; before the first start what it will be.
