@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -25,6 +25,33 @@ pub struct MountEntry {
 }
 
 impl MountEntry {
+    /// That of an id in this process's namespace. Nothing of the others stays in memory, which a container's `--init` keeps.
+    ///
+    /// # Errors
+    /// There is no /proc.
+    pub fn find(id: u64) -> io::Result<Option<Self>> {
+        let (mut file, mut buffer) = (fs::File::open(MountTable::FILE)?, [0; 4096]);
+        let beginning = format!("\n{id} ").into_bytes();
+        // As much of the wanted line as has come.
+        let mut line = b"\n".to_vec();
+        let found = 'file: loop {
+            let length = file.read(&mut buffer)?;
+            if length == 0 {
+                break None;
+            }
+            for byte in &buffer[..length] {
+                match (beginning.get(line.len()), byte) {
+                    (None, b'\n') => break 'file Self::parse(&line[1..]),
+                    (Some(wanted), _) if wanted != byte => line.clear(),
+                    _ => line.push(*byte),
+                }
+            }
+        };
+        buffer.fill(0);
+        std::hint::black_box(&buffer);
+        Ok(found)
+    }
+
     fn parse(line: &[u8]) -> Option<Self> {
         let text = |field: &[u8]| String::from_utf8_lossy(field).into_owned();
         let mut fields = line.split(|byte| *byte == b' ');

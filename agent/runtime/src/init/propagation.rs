@@ -9,7 +9,7 @@ use std::path::Path;
 
 use nix::mount::MsFlags;
 use rustix::fs::{AtFlags, StatxFlags, statx};
-use shoal_files::{MountEntry, MountTable};
+use shoal_files::MountEntry;
 
 /// `rslave` and its like; none for another mount option.
 pub(super) fn parse(option: &str) -> Option<MsFlags> {
@@ -38,12 +38,11 @@ pub(super) fn check(source: &Path, wanted: MsFlags) -> io::Result<()> {
         return Ok(());
     };
     let opened = File::options().read(true).custom_flags(libc::O_PATH).open(source)?;
-    let mounts = MountTable::read()?;
-    let own = mount_of(&mounts, opened.as_fd())?;
-    if own.is_some_and(|own| has_field(own, fields)) {
+    let own = mount_of(opened.as_fd())?;
+    if own.as_ref().is_some_and(|own| has_field(own, fields)) {
         return Ok(());
     }
-    let point = own.map_or(Path::new("/"), |own| &own.place).display();
+    let point = own.as_ref().map_or(Path::new("/"), |own| &own.place).display();
     Err(io::Error::other(format!(
         "it is on {point}, which is not {lack}; try `mount --make-rshared {point}` on the host"
     )))
@@ -51,7 +50,7 @@ pub(super) fn check(source: &Path, wanted: MsFlags) -> io::Result<()> {
 
 /// Refuses a place on a shared mount: what is mounted there would be on the host too, and stay there.
 pub(super) fn check_place(place: BorrowedFd<'_>) -> io::Result<()> {
-    match mount_of(&MountTable::read()?, place)?.is_some_and(|own| has_field(own, &["shared:"])) {
+    match mount_of(place)?.is_some_and(|own| has_field(&own, &["shared:"])) {
         true => Err(io::Error::other(
             "that is within a shared mount, and would be mounted on the host too; mount that one with rslave",
         )),
@@ -59,12 +58,8 @@ pub(super) fn check_place(place: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
-fn mount_of<'a>(
-    mounts: &'a MountTable,
-    opened: BorrowedFd<'_>,
-) -> io::Result<Option<&'a MountEntry>> {
-    let id = statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id;
-    Ok(mounts.entries().iter().find(|mount| mount.id == id))
+fn mount_of(opened: BorrowedFd<'_>) -> io::Result<Option<MountEntry>> {
+    MountEntry::find(statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id)
 }
 
 fn has_field(mount: &MountEntry, beginnings: &[&str]) -> bool {
