@@ -33,6 +33,7 @@ pub(crate) use remove::remove_layer;
 pub(crate) use request::{
     Place, Wanted, check, command, hostname, links, renew_files, short, uts_name,
 };
+pub(crate) use sources::origins;
 pub(crate) use start::{StartError, attach, blocking, may_run, start, state};
 pub(crate) use stop::{grace, kill, killed, longest_stop, send_signal, stop, stop_signal};
 pub(crate) use users::{Users, ids};

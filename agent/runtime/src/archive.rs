@@ -8,9 +8,9 @@ mod error;
 #[cfg(test)]
 mod fuzz;
 mod input;
+mod origins;
 mod pack;
 mod unpack;
-mod view;
 
 use std::fs;
 use std::io::{self, Write};
@@ -33,7 +33,7 @@ use copies::Copier;
 pub(crate) use copies::Copies;
 pub use error::ArchiveError;
 use input::Input;
-use view::View;
+pub use origins::Origins;
 
 use crate::init::covers::hide;
 use crate::init::enter_user_namespace;
@@ -43,6 +43,7 @@ use crate::layer::{self, Mounted};
 use crate::plan::{IdRange, Rootfs};
 use crate::root::NotMade;
 use crate::shim::user_namespace;
+use crate::view::View;
 use crate::{protocol, shim, sys};
 
 /// `argv[0]` of such a process.
@@ -134,6 +135,7 @@ impl ArchiveProcess {
         files: &Files,
         (layer, claim): (&Path, Option<Mounted>),
         archive: &Archive,
+        origins: &Origins,
         copies: &Copies,
     ) -> io::Result<Self> {
         let mut command = Command::new(program);
@@ -144,7 +146,8 @@ impl ArchiveProcess {
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
         let copier = copies.add(layer, sys::Process::find(pid)?, claim)?;
         // Not as an argument: those are short, and every login reads them.
-        let work = protocol::frame(protocol::OK, &serde_json::to_vec(&(files, layer, archive))?);
+        let work =
+            protocol::frame(protocol::OK, &serde_json::to_vec(&(files, layer, archive, origins))?);
         if let Some(input) = &mut child.stdin {
             // Its end tells why it has not listened.
             let _ = input.write_all(&work).await;
@@ -193,7 +196,7 @@ pub(crate) fn run_if_asked() {
         return;
     }
     let done = match read_work() {
-        Ok((files, layer, archive)) => run(&files, &layer, &archive),
+        Ok((files, layer, archive, origins)) => run(&files, &layer, &archive, &origins),
         Err(error) => Err(ArchiveError::Ended(error.to_string())),
     };
     let code = match done {
@@ -209,15 +212,22 @@ pub(crate) fn run_if_asked() {
 }
 
 /// What comes first on standard input. Without a buffer: an archive may follow.
-fn read_work() -> io::Result<(Files, PathBuf, Archive)> {
+fn read_work() -> io::Result<(Files, PathBuf, Archive, Origins)> {
     let mut input = fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
     Ok(serde_json::from_slice(&protocol::read_frame(&mut input)?.1)?)
 }
 
-fn run(files: &Files, layer: &Path, archive: &Archive) -> Result<(), ArchiveError> {
+fn run(
+    files: &Files,
+    layer: &Path,
+    archive: &Archive,
+    origins: &Origins,
+) -> Result<(), ArchiveError> {
+    let written =
+        origins.written().map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
     let root =
         enter(files, layer, *archive == Archive::Export).map_err(ArchiveError::Unreachable)?;
-    let root = View(root);
+    let root = View::of(root).with_written(written);
     match archive {
         Archive::Pack { path, follow } => pack::pack(&root, path, *follow, io::stdout().lock()),
         Archive::Export => pack::pack(&root, Path::new("/."), false, io::stdout().lock()),

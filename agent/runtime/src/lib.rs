@@ -33,8 +33,9 @@ mod shim;
 mod spawn;
 pub mod spec;
 mod sys;
+mod view;
 
-pub use archive::{Archive, ArchiveError, ArchiveProcess, StoppedFiles};
+pub use archive::{Archive, ArchiveError, ArchiveProcess, Origins, StoppedFiles};
 pub use cgroup::{CgroupMode, DeviceUsage, Usage};
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
 pub use diff::{MOUNT_POINTS, diff, mount_points};

@@ -16,6 +16,7 @@ use shoal_files::Folder;
 
 use crate::plan::IdRange;
 use crate::sys;
+use crate::view::View;
 
 /// What of a file like /etc/passwd is read: it is the container's, and may be without an end.
 const MOST_READ: u64 = 16 << 20;
@@ -67,6 +68,17 @@ impl Root {
     /// The same where paths may not do that.
     pub(crate) fn refusing(self, refused: ResolveFlags) -> Self {
         Self { refused, ..self }
+    }
+
+    fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self { folder: self.as_fd().try_clone_to_owned()?.into(), ..*self })
+    }
+
+    /// A path to be walked with more rights than the container has, and the root for that. None where a link in a mount is on its way,
+    /// which may be another container's.
+    pub(crate) fn own_way(&self, path: &Path) -> Option<(Self, PathBuf)> {
+        let way = View::of(self.try_clone().ok()?.folder).own_way(path)?;
+        Some((self.try_clone().ok()?.refusing(ResolveFlags::NO_SYMLINKS), way))
     }
 
     /// One of its mounts in its place.

@@ -15,7 +15,7 @@ use nix::sys::socket::{getsockopt, sockopt};
 use oci_spec::runtime::LinuxResources;
 use tokio::io::AsyncReadExt;
 
-use crate::archive::{Archive, ArchiveProcess, Copies, Files, StoppedFiles};
+use crate::archive::{Archive, ArchiveProcess, Copies, Files, Origins, StoppedFiles};
 use crate::cgroup::{CgroupMode, Cgroups, Group, Usage};
 use crate::error::RuntimeError;
 use crate::exit::ExitStatus;
@@ -241,6 +241,7 @@ impl Runtime {
         rootfs: &Rootfs,
         stopped: impl FnOnce() -> Result<StoppedFiles, String>,
         archive: &Archive,
+        origins: &Origins,
     ) -> Result<ArchiveProcess, RuntimeError> {
         let system = |what: &'static str| move |source| RuntimeError::System { what, source };
         let layer = layer::of(rootfs);
@@ -271,7 +272,8 @@ impl Runtime {
         };
         let program = self.shared.spawner.binary().path();
         let layer = (layer, claim);
-        let started = ArchiveProcess::start(&program, &files, layer, archive, &self.shared.copies);
+        let started =
+            ArchiveProcess::start(&program, &files, layer, archive, origins, &self.shared.copies);
         started.await.map_err(system("start a process for the container's files"))
     }
 

@@ -10,7 +10,7 @@ use shoal_files::MountTable;
 use shoal_files::shared::{Entrance, Shared, is_hosts_own, is_within, leads_out};
 use shoal_files::written::Written;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
-use shoal_runtime::spec;
+use shoal_runtime::{Origins, spec};
 
 use super::mounts::{clean, has_own_users, volume};
 use crate::node::Node;
@@ -68,9 +68,15 @@ impl<'a> Sources<'a> {
             takes_links(one) && !is_hosts_own(path)
         };
         let written: Vec<usize> = (0..paths.len()).filter(is_written).collect();
-        let host = if written.is_empty() { Ok(MountTable::default()) } else { MountTable::read() };
+        let leaves_links = !written.is_empty() || all.iter().any(is_listed);
+        let host = if leaves_links { MountTable::read() } else { Ok(MountTable::default()) };
         let host = host.map_err(|error| format!("read {}: {error}", MountTable::FILE))?;
         let folders = written.iter().map(|one| &paths[*one].1);
+        // The host's own folders do not count, but parts of them do.
+        let of_own = paths.iter().filter(|(one, path)| is_writable(one) && is_hosts_own(path));
+        let parts = of_own.map(|(one, path)| path.join(&one.subpath));
+        let parts: Vec<PathBuf> = parts.filter(|part| !is_hosts_own(part)).collect();
+        let folders = folders.chain(&parts);
         let real = folders.clone().filter_map(|folder| folder.canonicalize().ok());
         let elsewhere: Vec<PathBuf> =
             real.flat_map(|folder| other_places(&host, &folder)).collect();
@@ -199,10 +205,14 @@ impl<'a> Sources<'a> {
             let mut parts = self.guarded_parts(mount);
             // It is kept from all that its root may not read.
             parts.extend((self.has_own_users && of_host.is_some()).then(PathBuf::new));
+            let mut below = PathBuf::from(&mount.subpath);
             let folders = match (of_host, volume(&node.volumes, container, mount)) {
                 (Some(Source::Apart(path)), _) => vec![path],
-                // All that a link there can lead to is in the one around it.
-                (Some(Source::Within(Entrance { folder, rest }, _)), _) => {
+                // Where links are followed, all that one there can lead to is in the folder around it.
+                (Some(Source::Within(Entrance { folder, rest }, refused)), _) => {
+                    if !refused.is_empty() || !mount.subpath.is_empty() {
+                        below = rest.join(below);
+                    }
                     parts
                         .iter_mut()
                         .for_each(|part| *part = clean(&folder.join(&rest).join(&part)));
@@ -213,6 +223,7 @@ impl<'a> Sources<'a> {
                 (None, _) => Vec::new(),
             };
             let real = folders.iter().filter_map(|folder| folder.canonicalize().ok());
+            let real = real.flat_map(|folder| self.with_inner(folder, &below, mount));
             for folder in real.filter(|folder| folder.is_dir() && !is_hosts_own(folder)) {
                 written.guarded.extend(parts.iter().map(|part| place_in(&folder, part)));
                 let others = other_places(&self.host, &folder);
@@ -222,6 +233,35 @@ impl<'a> Sources<'a> {
         }
         written
     }
+
+    /// A folder, and those in it that a mount is really of. Who reads the list may trust the outer one: it is his project.
+    fn with_inner(&self, folder: PathBuf, below: &Path, mount: &Mount) -> Vec<PathBuf> {
+        let inner = place_in(&folder, below);
+        let mounts = self.host.entries().iter().filter(|_| mount.recursive == "writable");
+        let places = mounts.map(|one| one.place.clone()).filter(|one| one.starts_with(&inner));
+        let mut all: Vec<PathBuf> = places.collect();
+        all.extend([inner, folder]);
+        all.dedup();
+        all
+    }
+}
+
+/// What a copy has to know of the mounts that were asked for.
+pub(crate) fn origins(node: &Node, container: &str, spec: &ContainerSpec) -> Origins {
+    let origin = |mount: &Mount| {
+        let source = match volume(&node.volumes, container, mount) {
+            Some(name) => node.volumes.bound(&name).unwrap_or_else(|| node.volumes.path(&name)),
+            None => (mount.r#type() == MountType::Bind).then(|| PathBuf::from(&mount.source))?,
+        };
+        Some((PathBuf::from(&mount.target), clean(&source).join(&mount.subpath)))
+    };
+    let mounts = spec.mounts.iter().filter_map(origin).collect();
+    Origins { list: node.written.file().to_owned(), mounts }
+}
+
+/// Whether it can leave links in something that has a name.
+fn is_listed(mount: &Mount) -> bool {
+    takes_links(mount) && !mount.source.is_empty()
 }
 
 /// Where a mount at a part of a folder lands. A link that leads out of it here may lead to any part in a container.

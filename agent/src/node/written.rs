@@ -61,6 +61,11 @@ impl WrittenFolders {
         Ok(())
     }
 
+    /// Where others read it.
+    pub(crate) fn file(&self) -> &Path {
+        &self.copy
+    }
+
     /// As it is now.
     pub(crate) fn all(&self) -> Written {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).written.clone()

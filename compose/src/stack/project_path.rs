@@ -44,6 +44,11 @@ pub(crate) fn written(project: &Project) -> Vec<(String, String)> {
         // However it says that it is bound: a device that is not is no folder.
         upper.or(options.text_of("device")).map(str::to_owned)
     };
+    let with_part = |mount: &Node| {
+        let part = mount.get("volume").and_then(|volume| volume.text_of("subpath"));
+        let part = path(mount).zip(part).map(|(path, part)| format!("{path}/{part}"));
+        path(mount).into_iter().chain(part)
+    };
     let is_written = |mount: &&Node| {
         let below = mount.get("bind").and_then(|bind| bind.text_of("recursive"));
         !mount.is_true("read_only") || below == Some("writable")
@@ -52,7 +57,7 @@ pub(crate) fn written(project: &Project) -> Vec<(String, String)> {
     for (key, service) in project.services().chain(&project.inactive) {
         let mounts = service.get("volumes").map(Node::as_list).unwrap_or_default().iter();
         paths.extend(
-            mounts.filter(is_written).filter_map(path).map(|path| (path, key.name.clone())),
+            mounts.filter(is_written).flat_map(with_part).map(|path| (path, key.name.clone())),
         );
     }
     paths

@@ -13,6 +13,8 @@ mod devices;
 mod lab;
 mod logins;
 mod magic;
+mod neighbours;
+mod parts;
 mod procfs;
 mod registries;
 mod rights;

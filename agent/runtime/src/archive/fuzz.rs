@@ -16,7 +16,13 @@ fn fuzz_copies_into_containers() {
     shoal_fuzz::fuzz(&target(shoal_fuzz::test!("fuzz_copies_into_containers")), |bytes| {
         let copy = |(path, keep_owners): (&str, bool)| {
             beside_a_victim(|root| {
-                unpack(&View(Folder::at(root).unwrap()), Path::new(path), keep_owners, false, bytes)
+                unpack(
+                    &View::of(Folder::at(root).unwrap()),
+                    Path::new(path),
+                    keep_owners,
+                    false,
+                    bytes,
+                )
             })
         };
         format!("{:?}", [("/", true), ("/new", false)].map(copy))

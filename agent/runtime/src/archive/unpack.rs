@@ -371,7 +371,7 @@ mod tests {
             archive.append_data(&mut header, path, io::empty()).unwrap();
         }
         let archive = archive.into_inner().unwrap();
-        let root = View(Folder::at(dir.path()).unwrap());
+        let root = View::of(Folder::at(dir.path()).unwrap());
         // Before the file comes, and after it.
         for length in [512, 1024] {
             let swap = || {
@@ -404,7 +404,7 @@ mod tests {
             archive.append_data(&mut header, path, io::empty()).unwrap();
         }
         let (root, archive) =
-            (View(Folder::at(dir.path()).unwrap()), archive.into_inner().unwrap());
+            (View::of(Folder::at(dir.path()).unwrap()), archive.into_inner().unwrap());
         unpack(&root, Path::new("/"), false, true, &archive[..]).unwrap();
         assert_eq!(fs::metadata(at("etc")).unwrap().permissions().mode() & 0o7777, 0o711);
         let mut value = [0; VALUE.len()];
@@ -415,7 +415,7 @@ mod tests {
     #[test]
     fn a_copy_that_is_cut_off_leaves_what_there_was() {
         let dir = tempfile::tempdir().unwrap();
-        let root = View(Folder::at(dir.path()).unwrap());
+        let root = View::of(Folder::at(dir.path()).unwrap());
         fs::write(dir.path().join("file"), "as it was").unwrap();
         let mut archive = tar::Builder::new(Vec::new());
         let mut header = Header::new_gnu();

@@ -120,8 +120,10 @@ pub(crate) fn prepare(root: &Root, plan: &Plan) -> Result<Prepared, String> {
     let args = process.args().clone().unwrap_or_default();
     let env = process.env().clone().unwrap_or_default();
     let cwd = process.cwd().clone();
-    // Why it can't be there is said when it is entered.
-    let _ = root.make_folder(&cwd);
+    if let Some((root, way)) = root.own_way(&cwd) {
+        // Why it can't be there is said when it is entered.
+        let _ = root.make_folder(&way);
+    }
     build(root, plan, process, args, env, cwd, &plan.user, plan.init)
 }
 
@@ -306,7 +308,10 @@ impl Prepared {
         };
         let root =
             Root::own().map_err(|error| Failure::Denied(format!("open the root: {error}")))?;
-        self.enter_cwd(&root)?;
+        let own_way = root.own_way(&self.cwd);
+        if let Some((root, way)) = &own_way {
+            self.enter_cwd(root, way)?;
+        }
         for capability in
             (0..=self.last_capability).filter(|n| self.capabilities & (1u64 << n) == 0)
         {
@@ -342,6 +347,9 @@ impl Prepared {
                 .map_err(|error| Failure::Denied(format!("set capabilities: {error}")))
         };
         set_capabilities(in_use, before)?;
+        if own_way.is_none() {
+            self.enter_cwd(&root, &self.cwd)?;
+        }
         let program = self.find()?;
         set_capabilities(before, before)?;
         if self.no_new_privileges {
@@ -389,13 +397,13 @@ impl Prepared {
         }
     }
 
-    fn enter_cwd(&self, root: &Root) -> Result<(), Failure> {
+    fn enter_cwd(&self, root: &Root, way: &Path) -> Result<(), Failure> {
         let cwd = if self.cwd.as_os_str().is_empty() { Path::new("/") } else { &self.cwd };
         let enter = || {
             if cwd.is_relative() {
                 return Err(std::io::Error::other("it is not an absolute path"));
             }
-            nix::unistd::fchdir(root.open(cwd, OFlags::PATH | OFlags::DIRECTORY)?)?;
+            nix::unistd::fchdir(root.open(way, OFlags::PATH | OFlags::DIRECTORY)?)?;
             // The kernel names only what lies below the root.
             std::env::current_dir().map(drop)
         };

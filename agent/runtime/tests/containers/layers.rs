@@ -17,7 +17,8 @@ pub(super) fn what_is_being_started_is_copied_by_its_own_view(fixture: &Fixture)
     let stopped = || Err("its layer is mounted already".to_owned());
     let mut copied = String::new();
     fixture.tokio.block_on(async {
-        let packed = fixture.runtime.archive("box", &rootfs, stopped, &archive).await;
+        let origins = shoal_runtime::Origins::default();
+        let packed = fixture.runtime.archive("box", &rootfs, stopped, &archive, &origins).await;
         let mut packed = packed.unwrap();
         drop(packed.input());
         let mut output = std::fs::File::from(packed.output().unwrap().into_owned_fd().unwrap());
@@ -44,7 +45,9 @@ pub(super) fn a_start_waits_for_copies_but_not_for_ever(fixture: &Fixture) {
         })
     };
     fixture.tokio.block_on(async {
-        let mut first = fixture.runtime.archive("box", &rootfs, files, &archive).await.unwrap();
+        let origins = shoal_runtime::Origins::default();
+        let mut first =
+            fixture.runtime.archive("box", &rootfs, files, &archive, &origins).await.unwrap();
         let _input = first.input();
         let runtime = fixture.runtime.clone();
         let started = tokio::task::spawn_blocking(move || {

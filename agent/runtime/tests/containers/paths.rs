@@ -389,7 +389,8 @@ pub(super) fn no_device_opens_for_what_copies_files(fixture: &Fixture) {
     let archive = Archive::Pack { path: "/".into(), follow: false };
     // It waits for somebody to read.
     let stopped = || Err("it runs".to_owned());
-    let started = fixture.runtime.archive("box", &rootfs, stopped, &archive);
+    let origins = shoal_runtime::Origins::default();
+    let started = fixture.runtime.archive("box", &rootfs, stopped, &archive, &origins);
     let _process = fixture.tokio.block_on(started).unwrap();
     let own = format!("PPid:\t{}\n", std::process::id());
     let find = || {

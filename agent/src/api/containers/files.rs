@@ -76,6 +76,8 @@ async fn start(
             Ok::<_, String>((task::described(node, task)?, image))
         }
     };
+    let (spec, _) = described().map_err(Status::unknown)?;
+    let origins = container::origins(node, target.id(), &spec);
     let mut lent = None;
     loop {
         let state = container::state(node, target.id()).await;
@@ -104,7 +106,7 @@ async fn start(
             let (spec, image) = described()?;
             container::stopped_files(node, target.id(), &spec, &image, own)
         };
-        let started = node.runtime.archive(target.id(), &rootfs, stopped, archive).await;
+        let started = node.runtime.archive(target.id(), &rootfs, stopped, archive, &origins).await;
         if !has_ended {
             return Ok((started.map_err(|error| runtime_error(&error))?, lent));
         }

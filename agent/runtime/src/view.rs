@@ -1,5 +1,5 @@
-//! A container's files, as a copy finds its way in them. A link that is in a volume may be another container's, which
-//! would so read and write all that this one has: it leads to nothing but that volume.
+//! A container's files, as the runtime finds its way in them. A link that is in a volume may be another container's, which
+//! would so read and write all that this one has: it leads to nothing but that volume, or the part that the other had.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -8,14 +8,19 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, statx};
 use rustix::io::Errno;
 use shoal_files::Folder;
+use shoal_files::written::Written;
 
 use crate::init::nesting::{MOST_LINKS, link};
 use crate::root::is_procfs;
 
-pub(super) struct View(pub(super) Folder);
+pub(crate) struct View {
+    root: Folder,
+    /// Places of mounts, each with the parts of it that containers have had.
+    written: Vec<(PathBuf, Written)>,
+}
 
 /// A link that was followed, with the mount that it is in.
-pub(super) struct Bound {
+pub(crate) struct Bound {
     link: PathBuf,
     mount: u64,
 }
@@ -23,7 +28,7 @@ pub(super) struct Bound {
 impl Bound {
     /// # Errors
     /// What was reached by the link is of another mount.
-    pub(super) fn check(&self, reached: impl AsFd) -> io::Result<()> {
+    pub(crate) fn check(&self, reached: impl AsFd) -> io::Result<()> {
         match mount_of(reached)? == self.mount {
             true => Ok(()),
             false => Err(io::Error::other(format!(
@@ -35,11 +40,31 @@ impl Bound {
 }
 
 impl View {
+    pub(crate) fn of(root: Folder) -> Self {
+        Self { root, written: Vec::new() }
+    }
+
+    /// The same where containers have had these parts of the mounts at these targets.
+    pub(crate) fn with_written(self, written: Vec<(PathBuf, Written)>) -> Self {
+        let placed = |(target, parts): (PathBuf, _)| (self.place(&target).unwrap_or(target), parts);
+        Self { written: written.into_iter().map(placed).collect(), root: self.root }
+    }
+
+    /// A path without links to the same place, if all links on the way are among the container's own files.
+    pub(crate) fn own_way(&self, path: &Path) -> Option<PathBuf> {
+        match self.plain(path, OFlags::PATH) {
+            Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
+            _ => return Some(path.to_owned()),
+        }
+        let (place, bound) = self.resolve(path).ok()?;
+        bound.is_none().then_some(place)
+    }
+
     /// Opens what a path means to the container's processes.
     ///
     /// # Errors
     /// Those of [`Self::place`].
-    pub(super) fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+    pub(crate) fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         match self.plain(path, flags) {
             Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
             opened => return opened,
@@ -54,12 +79,12 @@ impl View {
     }
 
     /// Whether something is among the container's own files, and in none of its mounts.
-    pub(super) fn is_own(&self, opened: impl AsFd) -> io::Result<bool> {
-        Ok(mount_of(opened)? == mount_of(&self.0)?)
+    pub(crate) fn is_own(&self, opened: impl AsFd) -> io::Result<bool> {
+        Ok(mount_of(opened)? == mount_of(&self.root)?)
     }
 
     /// [`Self::open`] for a folder.
-    pub(super) fn folder(&self, path: &Path) -> io::Result<Folder> {
+    pub(crate) fn folder(&self, path: &Path) -> io::Result<Folder> {
         self.open(path, OFlags::RDONLY | OFlags::DIRECTORY).map(Folder::from)
     }
 
@@ -67,12 +92,12 @@ impl View {
     ///
     /// # Errors
     /// ELOOP for too many links, and for one that leads out of /proc; words for one that leads out of another mount.
-    pub(super) fn place(&self, path: &Path) -> io::Result<PathBuf> {
+    pub(crate) fn place(&self, path: &Path) -> io::Result<PathBuf> {
         self.resolve(path).map(|(place, _)| place)
     }
 
     /// A folder that is to be walked, and what the links to it do not lead beyond.
-    pub(super) fn top(&self, path: &Path) -> io::Result<(Folder, Option<Bound>)> {
+    pub(crate) fn top(&self, path: &Path) -> io::Result<(Folder, Option<Bound>)> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY;
         match self.plain(path, flags) {
             Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
@@ -89,16 +114,33 @@ impl View {
         let (nearest, mut last) = (nearest.ok_or(Errno::NOENT)?, None);
         for (folder, link) in followed {
             let bound = Bound { link, mount: mount_of(&folder)? };
-            if bound.mount == mount_of(&self.0)? {
+            if bound.mount == mount_of(&self.root)? {
                 continue;
             }
             match bound.check(&nearest) {
                 Err(_) if is_procfs(folder.as_fd())? => return Err(Errno::LOOP.into()),
                 checked => checked?,
             }
+            self.check_part(&bound.link, &here)?;
             last = Some(bound);
         }
         Ok((here, last))
+    }
+
+    /// Of a link and the place that it leads to, in one mount.
+    fn check_part(&self, link: &Path, place: &Path) -> io::Result<()> {
+        let around = self.written.iter().filter_map(|(mount, parts)| {
+            Some((link.strip_prefix(mount).ok()?, place.strip_prefix(mount).ok()?, parts))
+        });
+        match around.min_by_key(|(link, ..)| link.as_os_str().len()) {
+            Some((from, to, parts)) if !parts.lets_lead(from, to) => {
+                Err(io::Error::other(format!(
+                    "the link {} leads out of what a container could write to; if it is yours, name what it leads to",
+                    link.display()
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// `followed`: each link, after the folder that it is in.
@@ -131,7 +173,7 @@ impl View {
     }
 
     fn plain(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-        self.0.resolve(path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS)
+        self.root.resolve(path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS)
     }
 }
 

@@ -1,0 +1,101 @@
+//! Links of a container that has had only a part of what another has, or of a project.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::process::Command;
+
+use serde_json::json;
+use shoal_tests::{Mounted, Output};
+
+use crate::lab::Lab;
+
+#[track_caller]
+fn assert_refused(done: &Output) {
+    assert!(done.code != 0 && done.stderr.contains("leads out"), "{done:?}");
+}
+
+#[test]
+fn a_part_of_a_project_is_the_containers_however_it_is_mounted() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["a", "b", "c"]);
+    for (name, device) in [("project", &*text), ("all", "/")] {
+        let device = format!("device={device}");
+        lab.agent.must(&[
+            "volume",
+            "create",
+            "-o",
+            "type=none",
+            "-o",
+            "o=bind",
+            "-o",
+            &device,
+            name,
+        ]);
+    }
+    fs::write(share.join("key"), "A=1").unwrap();
+    for (part, mounts) in [
+        ("a", "--mount=src=project,volume-subpath=a,dst=/out".to_owned()),
+        ("b", format!("-v project:/src:ro -v {text}/b:/out")),
+        ("c", format!("--mount=src=all,volume-subpath={}/c,dst=/out", &text[1..])),
+    ] {
+        let mounts: Vec<&str> = mounts.split(' ').collect();
+        let linked = lab.run(&mounts, &["ln", "-s", "../key", "/out/link"]);
+        assert_eq!(linked.code, 0, "{linked:?}");
+        let file = format!("{text}/compose.yml");
+        fs::write(&file, format!("services: {{a: {{image: a, env_file: {part}/link}}}}")).unwrap();
+        assert_refused(&lab.ctl(&["stack", "config", "-f", &file]));
+        assert_refused(&lab.ctl(&["save", "-o", &format!("{text}/{part}/link"), &lab.plain()]));
+    }
+}
+
+#[test]
+fn a_volume_is_known_at_its_second_place_on_the_host() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&[""]);
+    lab.agent.must(&["volume", "create", "data"]);
+    let files = lab.agent.must(&["volume", "inspect", "-f", "{{.Mountpoint}}", "data"]);
+    assert!(
+        Command::new("mount").args(["--bind", files.trim(), &text]).status().unwrap().success()
+    );
+    let _again = Mounted(share);
+    lab.run(&["-v", "data:/data"], &["ln", "-s", &lab.flag(), "/data/env"]);
+    assert_refused(&lab.run(&["--env-file", &format!("{text}/env")], &["env"]));
+}
+
+#[test]
+fn a_copy_follows_no_link_out_of_another_containers_part() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["uploads", "private"]);
+    fs::write(share.join("private/key"), "secret").unwrap();
+    symlink("private", share.join("own")).unwrap();
+    lab.run(&["-v", &format!("{text}/uploads:/u")], &["ln", "-s", "../private", "/u/link"]);
+    lab.start("all", &["-v", &format!("{text}:/srv")], &["sleep", "600"]);
+    let file = lab.agent.file("key", "chosen");
+    for _ in ["running", "stopped"] {
+        assert_refused(&lab.ctl(&["cp", "all:/srv/uploads/link/key", "-"]));
+        assert_refused(&lab.ctl(&["cp", &file, "all:/srv/uploads/link/"]));
+        assert!(lab.agent.must(&["cp", "all:/srv/own/key", "-"]).contains("secret"));
+        lab.agent.must(&["stop", "all"]);
+    }
+}
+
+#[test]
+fn a_working_directory_behind_a_link_in_a_mount_is_entered_by_the_commands_own_rights() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["closed/site", "open"]);
+    fs::set_permissions(share.join("closed"), Permissions::from_mode(0o700)).unwrap();
+    lab.run(&["-v", "shared:/data"], &["ln", "-s", "/host/closed/site", "/host/open", "/data"]);
+    let host = format!("{text}:/host");
+    let enter =
+        |cwd| lab.run(&["-u", "1000", "-v", "shared:/data", "-v", &host, "-w", cwd], &["pwd"]);
+    assert_eq!(enter("/data/open").stdout, "/host/open\n");
+    for cwd in ["/data/site", "/data/site/made"] {
+        let refused = enter(cwd);
+        assert!(refused.stderr.contains("Permission denied"), "{refused:?}");
+    }
+    assert!(!share.join("closed/site/made").exists());
+    // An image's own link leads into a mount as ever.
+    let image = lab.image("app", json!({}), |root| symlink("/host", root.join("app")).unwrap());
+    let run = ["run", "--rm", "-u", "1000", "-v", &host, "-w", "/app/new", &image, "pwd"];
+    assert_eq!(lab.agent.must(&run).trim(), "/host/new");
+}
