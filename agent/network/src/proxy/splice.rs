@@ -3,6 +3,7 @@
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, OwnedFd};
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use nix::fcntl::{self, OFlag, SpliceFFlags};
 use nix::unistd;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::tcp::WriteHalf;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -30,20 +31,38 @@ pub(super) const HALF_CLOSED: Duration = Duration::from_secs(120);
 ///
 /// # Errors
 /// One has broken off, or one has ended and nothing has come from the other for as long as `patience`. The
-/// other direction is given up as well.
+/// other direction is given up as well; but what `other` has sent before it went is passed on.
 pub(super) async fn both_ways(
     one: &mut TcpStream,
     other: &mut TcpStream,
     files: &PortFiles,
     patience: Duration,
 ) -> io::Result<()> {
-    let (from_one, to_one) = one.split();
+    let (mut from_one, to_one) = one.split();
     let (from_other, to_other) = other.split();
     let news = News::default();
     let both = async {
-        let there = one_way(from_one, to_other, files, &news);
-        let back = one_way(from_other, to_one, files, &news);
-        tokio::try_join!(there, back).map(drop)
+        let mut back = pin!(one_way(from_other.as_ref(), to_one, files, &news));
+        let sent = {
+            let mut there = pin!(one_way(from_one.as_ref(), to_other, files, &news));
+            tokio::select! {
+                sent = &mut there => sent,
+                received = &mut back => return if received.is_ok() { there.await } else { received },
+            }
+        };
+        match sent.as_ref().map_err(io::Error::kind) {
+            Ok(()) => back.await,
+            // The other has gone, and its last answer may be on its way. To close a socket with something unread resets it.
+            Err(ErrorKind::ConnectionAborted | ErrorKind::BrokenPipe) => {
+                news.one_has_ended.notify_one();
+                let mut nowhere = tokio::io::sink();
+                tokio::select! {
+                    received = back => received.and(sent),
+                    Err(error) = tokio::io::copy(&mut from_one, &mut nowhere) => Err(error),
+                }
+            }
+            Err(_) => sent,
+        }
     };
     tokio::select! {
         biased;
@@ -74,12 +93,11 @@ impl News {
 }
 
 async fn one_way(
-    from: ReadHalf<'_>,
+    source: &TcpStream,
     mut to: WriteHalf<'_>,
     files: &PortFiles,
     news: &News,
 ) -> io::Result<()> {
-    let source: &TcpStream = from.as_ref();
     loop {
         source.readable().await?;
         let state = match Pipe::new(files) {

@@ -230,3 +230,17 @@ async fn without_a_pipe_bytes_are_copied() {
     inner.readable().await.unwrap();
     assert_eq!(copy(&inner, &mut to, &News::default()).await.unwrap(), Source::Ended);
 }
+
+#[tokio::test]
+async fn an_answer_is_passed_on_when_its_server_can_be_sent_nothing_more() {
+    let (mut client, mut inner) = connected().await;
+    let (mut outer, server) = connected().await;
+    outer.shutdown().await.unwrap();
+    client.write_all(b"more").await.unwrap();
+    let carry = async move {
+        both_ways(&mut inner, &mut outer, &PortFiles::of_one(100), DEADLINE).await.unwrap_err()
+    };
+    let answer = noise(5, 8 << 20);
+    let (_, _, received) = tokio::join!(carry, exchange(server, &answer), read_to_end(&mut client));
+    assert!(received == answer, "{} bytes", received.len());
+}
