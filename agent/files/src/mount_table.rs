@@ -25,30 +25,36 @@ pub struct MountEntry {
 }
 
 impl MountEntry {
-    /// That of an id in this process's namespace. Nothing of the others stays in memory, which a container's `--init` keeps.
+    /// That of an id in this process's namespace.
     ///
     /// # Errors
     /// There is no /proc.
-    pub fn find(id: u64) -> io::Result<Option<Self>> {
-        let (mut file, mut buffer) = (fs::File::open(MountTable::FILE)?, [0; 4096]);
-        let beginning = format!("\n{id} ").into_bytes();
-        // As much of the wanted line as has come.
-        let mut line = b"\n".to_vec();
-        let found = 'file: loop {
-            let length = file.read(&mut buffer)?;
-            if length == 0 {
-                break None;
+    pub fn of_id(id: u64) -> io::Result<Option<Self>> {
+        let field = format!("{id} ");
+        Self::first(|line| line.starts_with(field.as_bytes()))
+    }
+
+    /// The first of a kind of file system; errors as [`Self::of_id`].
+    pub fn of_kind(kind: &str) -> io::Result<Option<Self>> {
+        let fields = format!(" - {kind} ");
+        Self::first(|line| line.windows(fields.len()).any(|part| part == fields.as_bytes()))
+    }
+
+    /// Nothing of the other lines stays in memory, which a container's `--init` keeps.
+    fn first(is_wanted: impl Fn(&[u8]) -> bool) -> io::Result<Option<Self>> {
+        let mut file = fs::File::open(MountTable::FILE)?;
+        let (mut text, mut length) = (vec![0; 4096], 0);
+        while let read @ 1.. = file.read(&mut text[length..])? {
+            length += read;
+            if length == text.len() {
+                let mut larger = vec![0; 2 * length];
+                larger[..length].copy_from_slice(&text);
+                wipe(std::mem::replace(&mut text, larger));
             }
-            for byte in &buffer[..length] {
-                match (beginning.get(line.len()), byte) {
-                    (None, b'\n') => break 'file Self::parse(&line[1..]),
-                    (Some(wanted), _) if wanted != byte => line.clear(),
-                    _ => line.push(*byte),
-                }
-            }
-        };
-        buffer.fill(0);
-        std::hint::black_box(&buffer);
+        }
+        let line = text[..length].split(|byte| *byte == b'\n').find(|line| is_wanted(line));
+        let found = line.and_then(Self::parse);
+        wipe(text);
         Ok(found)
     }
 
@@ -140,6 +146,11 @@ impl MountTable {
         let below = self.0.iter().filter(move |mount| mount.place.starts_with(folder));
         own.into_iter().chain(below.map(|mount| (&mount.device[..], mount.root.clone())))
     }
+}
+
+fn wipe(mut bytes: Vec<u8>) {
+    bytes.fill(0);
+    std::hint::black_box(&bytes);
 }
 
 /// Spaces and their like stand as three octal digits behind a backslash.

@@ -208,11 +208,9 @@ impl<'a> Sources<'a> {
             let mut below = PathBuf::from(&mount.subpath);
             let folders = match (of_host, volume(&node.volumes, container, mount)) {
                 (Some(Source::Apart(path)), _) => vec![path],
-                // Where links are followed, all that one there can lead to is in the folder around it.
-                (Some(Source::Within(Entrance { folder, rest }, refused)), _) => {
-                    if !refused.is_empty() || !mount.subpath.is_empty() {
-                        below = rest.join(below);
-                    }
+                // A link may lead it to any other place in the one around it.
+                (Some(Source::Within(Entrance { folder, rest }, _)), _) => {
+                    below = rest.join(below);
                     parts
                         .iter_mut()
                         .for_each(|part| *part = clean(&folder.join(&rest).join(&part)));
@@ -224,7 +222,9 @@ impl<'a> Sources<'a> {
             };
             let real = folders.iter().filter_map(|folder| folder.canonicalize().ok());
             let real = real.flat_map(|folder| self.with_inner(folder, &below, mount));
-            for folder in real.filter(|folder| folder.is_dir() && !is_hosts_own(folder)) {
+            // A part of an overlay's upper folder is made by the first write.
+            let is_folder = |path: &Path| path.is_dir() || !path.exists();
+            for folder in real.filter(|folder| is_folder(folder) && !is_hosts_own(folder)) {
                 written.guarded.extend(parts.iter().map(|part| place_in(&folder, part)));
                 let others = other_places(&self.host, &folder);
                 written.guarded.extend(others.iter().filter(|_| !parts.is_empty()).cloned());
@@ -256,7 +256,7 @@ pub(crate) fn origins(node: &Node, container: &str, spec: &ContainerSpec) -> Ori
         Some((PathBuf::from(&mount.target), clean(&source).join(&mount.subpath)))
     };
     let mounts = spec.mounts.iter().filter_map(origin).collect();
-    Origins { list: node.written.file().to_owned(), mounts }
+    Origins { list: node.written.copy().to_owned(), mounts }
 }
 
 /// Whether it can leave links in something that has a name.

@@ -62,7 +62,7 @@ impl WrittenFolders {
     }
 
     /// Where others read it.
-    pub(crate) fn file(&self) -> &Path {
+    pub(crate) fn copy(&self) -> &Path {
         &self.copy
     }
 

@@ -42,8 +42,12 @@ fn the_hosts_mounts_are_not_in_the_memory_of_a_containers_init() {
                   dd if=/proc/1/mem bs=4096 skip=$((0x$from / 4096)) count=$(((0x$to - 0x$from) / 4096)); \
                   done | strings";
     let given = format!("{text}/given:/given:private");
-    let memory =
-        lab.run(&["--init", "-v", &given, "--tmpfs", "/given/in"], &["sh", "-c", script]).stdout;
+    let memory = lab
+        .run(
+            &["--init", "--cgroupns=host", "-v", &given, "--tmpfs", "/given/in"],
+            &["sh", "-c", script],
+        )
+        .stdout;
     assert!(memory.contains("/given"), "its memory was not read");
     assert!(!memory.contains("of-somebody-else"));
 }

@@ -17,8 +17,10 @@ fn assert_refused(done: &Output) {
 #[test]
 fn a_part_of_a_project_is_the_containers_however_it_is_mounted() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
-    let (share, text) = lab.share(&["a", "b", "c"]);
-    for (name, device) in [("project", &*text), ("all", "/")] {
+    let (share, text) = lab.share(&["a", "b", "c", "d"]);
+    let volumes =
+        [("project", "o=bind", &*text), ("all", "o=bind", "/"), ("read", "o=bind,ro", &text)];
+    for (name, options, device) in volumes {
         let device = format!("device={device}");
         lab.agent.must(&[
             "volume",
@@ -26,7 +28,7 @@ fn a_part_of_a_project_is_the_containers_however_it_is_mounted() {
             "-o",
             "type=none",
             "-o",
-            "o=bind",
+            options,
             "-o",
             &device,
             name,
@@ -36,6 +38,7 @@ fn a_part_of_a_project_is_the_containers_however_it_is_mounted() {
     for (part, mounts) in [
         ("a", "--mount=src=project,volume-subpath=a,dst=/out".to_owned()),
         ("b", format!("-v project:/src:ro -v {text}/b:/out")),
+        ("d", format!("-v read:/src -v {text}/d:/out")),
         ("c", format!("--mount=src=all,volume-subpath={}/c,dst=/out", &text[1..])),
     ] {
         let mounts: Vec<&str> = mounts.split(' ').collect();

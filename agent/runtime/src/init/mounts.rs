@@ -23,6 +23,7 @@ use oci_spec::runtime::{LinuxDevice, LinuxDeviceType, Mount};
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use shoal_files::Folder;
+use shoal_files::MountEntry;
 
 use super::mount_options::Options;
 use super::nesting::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_image};
@@ -401,10 +402,8 @@ fn open_target(root: &Root, nesting: &Nesting, place: &Path, is_file: bool) -> i
 /// Shows the container its own cgroups, mostly read-only.
 fn mount_cgroups(at: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
     // From the host's cgroup namespace a mount sets the hierarchy's options for all, `nsdelegate` for one (cgroups(7)).
-    let mounts =
-        (!plan.cgroup_namespace).then(|| std::fs::read("/proc/self/mounts")).transpose()?;
-    let mounts = String::from_utf8_lossy(mounts.as_deref().unwrap_or_default());
-    let unified = unified_options(&mounts);
+    let hosts = if plan.cgroup_namespace { None } else { MountEntry::of_kind("cgroup2")? };
+    let unified = hosts.map(|mount| unified_options(&mount.options)).unwrap_or_default();
     if plan.cgroup_v1.is_empty() {
         return Ok(mount(Some("cgroup"), at, Some("cgroup2"), flags, Some(&*unified))?);
     }
@@ -422,17 +421,13 @@ fn mount_cgroups(at: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
     Ok(mount(NONE, at, NONE, remount, NONE)?)
 }
 
-/// Those that the v2 hierarchy has of its own, by a list of mounts (fstab(5)).
-fn unified_options(mounts: &str) -> String {
-    let lines = mounts.lines().map(|line| line.split(' ').skip(2));
-    let mut found =
-        lines.filter_map(|mut fields| (fields.next()? == "cgroup2").then(|| fields.next())?);
+/// Those of a mount's that the v2 hierarchy has of its own.
+fn unified_options(options: &str) -> String {
     let of_any_mount = |option: &&str| {
         ["ro", "rw", "nosuid", "nodev", "noexec", "nosymfollow", "seclabel"].contains(option)
             || option.ends_with("time")
     };
-    let options = found.next().unwrap_or_default().split(',');
-    options.filter(|option| !of_any_mount(option)).collect::<Vec<_>>().join(",")
+    options.split(',').filter(|option| !of_any_mount(option)).collect::<Vec<_>>().join(",")
 }
 
 /// What programs know a container by, and where older ones look for mounts: as Docker has it, below all that is mounted.
@@ -558,9 +553,8 @@ mod tests {
 
     #[test]
     fn the_hosts_cgroups_keep_their_options() {
-        let mounts = "proc /proc proc rw,hidepid=2 0 0\n\
-            cgroup2 /sys/fs/cgroup cgroup2 rw,nosuid,relatime,nsdelegate,memory_recursiveprot 0 0\n";
-        assert_eq!(unified_options(mounts), "nsdelegate,memory_recursiveprot");
+        let options = "rw,seclabel,nsdelegate,memory_recursiveprot";
+        assert_eq!(unified_options(options), "nsdelegate,memory_recursiveprot");
         assert_eq!(unified_options(""), "");
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn check_place(place: BorrowedFd<'_>) -> io::Result<()> {
 }
 
 fn mount_of(opened: BorrowedFd<'_>) -> io::Result<Option<MountEntry>> {
-    MountEntry::find(statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id)
+    MountEntry::of_id(statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id)
 }
 
 fn has_field(mount: &MountEntry, beginnings: &[&str]) -> bool {
