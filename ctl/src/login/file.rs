@@ -2,9 +2,9 @@
 //! there stays.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{self, OpenOptions, Permissions};
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -18,6 +18,7 @@ use shoal_proto::image_name;
 use shoal_proto::v1::RegistryLogin;
 
 use super::server;
+use crate::foreign::{Foreign, Found, How, read_text};
 
 /// Where they are, if somebody has said so.
 pub(super) static FOLDER: OnceLock<PathBuf> = OnceLock::new();
@@ -41,7 +42,7 @@ impl File {
     }
 
     fn read(path: PathBuf) -> anyhow::Result<Self> {
-        let content = match fs::read(&path) {
+        let content = match Foreign::default().file(&path).and_then(read_text) {
             Err(error) if error.kind() == ErrorKind::NotFound => Map::new(),
             Err(error) => {
                 return Err(error).with_context(|| format!("can't read {}", path.display()));
@@ -143,13 +144,11 @@ impl File {
 
     /// Replaces the file, for nobody else to read.
     pub(super) fn save(&self) -> anyhow::Result<()> {
-        // It may be a link to where it is really kept.
-        let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
+        let failed = || format!("can't write {}", self.path.display());
+        let place = self.place().with_context(failed)?;
+        let path = place.place();
         let new = path.with_extension(format!("json.{}", std::process::id()));
         let write = || {
-            if let Some(folder) = path.parent() {
-                DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-            }
             let mut text = Vec::new();
             // As Docker writes it.
             let formatter = PrettyFormatter::with_indent(b"\t");
@@ -165,13 +164,22 @@ impl File {
             // Half of it is of no use.
             let _ = fs::remove_file(&new);
         }
-        written.with_context(|| format!("can't write {}", path.display()))
+        written.with_context(failed)
+    }
+
+    /// Where it is really kept: it may be a link. Its folder is made.
+    fn place(&self) -> std::io::Result<Found> {
+        let (foreign, (folder, _)) = (Foreign::default(), shoal_files::split(&self.path));
+        if !foreign.find(folder, How::Follow).is_ok_and(|found| found.stat().is_some()) {
+            let made = foreign.find(folder, How::MakeFolders)?;
+            fs::set_permissions(made.itself()?, Permissions::from_mode(0o700))?;
+        }
+        foreign.find(&self.path, How::Follow)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
 
