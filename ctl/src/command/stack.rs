@@ -7,6 +7,7 @@ mod deploy;
 mod files;
 mod here;
 mod push;
+mod unnamed;
 mod variables;
 mod volumes;
 mod written;

@@ -20,5 +20,6 @@ mod registries;
 mod rights;
 mod sources;
 mod targets;
+mod unnamed;
 mod volumes;
 mod written;

@@ -2,23 +2,21 @@
 //! Compose finds them, by the same options and variables.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
+use shoal_files::split;
 
 use super::here::Here;
+use super::unnamed::{self, USUAL};
 use super::variables::{self, Variables};
 use super::written::{Written, project};
-use crate::foreign::{Foreign, How, planted, read_text};
+use crate::foreign::{Foreign, read_text};
 use crate::output;
-
-/// Looked for, in this order, in this folder and those above it (compose specification, "Compose
-/// file").
-const USUAL: [&str; 4] =
-    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 /// The first of them that is there goes over the usual file (compose specification, "Merge").
 const OVERRIDES: [&str; 4] = [
@@ -85,7 +83,7 @@ impl Opened {
     /// Reads the files that they name, before it is known what their services write to.
     pub(super) fn plain_reader(&self) -> impl Fn(&str) -> io::Result<String> + use<> {
         let foreign = project(Path::new(self.sources.first().map_or("-", |file| &file.path)));
-        move |path| text(path, &foreign)
+        move |path| asked_for(path, &foreign)
     }
 
     /// Reads the files that they name, by no link that one of their services may have put there.
@@ -97,7 +95,7 @@ impl Opened {
             shoal_compose::written_paths(self.sources.clone(), options, &self.plain_reader());
         let written = Written::among(folders, self.sources.first().map_or("-", |file| &file.path));
         let foreign = written.foreign();
-        move |path| text(path, &foreign)
+        move |path| asked_for(path, &foreign)
     }
 
     /// Which files they are, whatever they are called here, among those of all hosts, and with which profiles:
@@ -143,9 +141,6 @@ impl Files {
             bail!("{} {rule}; fetch it, and name the copy", file.display());
         }
         let here = Here::find()?;
-        if self.is_usual() {
-            check_place(&here.folder)?;
-        }
         let own = variables::own(&here.folder);
         let env_files = match self.env_file.as_slice() {
             [] => here.meant(&variables::named_files(&own)),
@@ -155,24 +150,34 @@ impl Files {
         let mut told = Vec::new();
         // Without a named one, the variables may say which compose file it is.
         let foreign = project(self.file.first().unwrap_or(&asked.join(USUAL[0])));
-        let mut environment = variables::below(own, &env_files, &asked, &foreign, &mut told)?;
+        let projects = self.projects_meant(&here, &own);
+        let mut environment =
+            variables::below(own.clone(), &env_files, &asked, &foreign, &projects, &mut told)?;
+        let is_unnamed = self.is_usual() && named(&environment).is_none();
         let files = match self.file.as_slice() {
             [] => here.meant(&found(&here.folder, &environment)?),
             files => here.meant(files),
         };
         let folder = self.folder_of(&here, &files)?;
         let foreign = project(files.first().map_or(Path::new("-"), PathBuf::as_path));
-        // The shell may have named one elsewhere.
-        if self.is_usual() && env_files.is_empty() {
-            refuse_containers(&asked.join(".env"), &foreign)?;
+        // It may be one elsewhere.
+        if self.is_usual() && env_files.is_empty() && environment != own {
+            unnamed::check_taken(&asked.join(".env"), &foreign)?;
         }
         // The file may be in another folder, whose .env says what is left to say.
         if folder != asked && env_files.is_empty() {
-            environment = variables::below(environment, &[], &folder, &foreign, &mut told)?;
+            environment = variables::below(environment, &[], &folder, &foreign, &[], &mut told)?;
         }
         told.iter().for_each(warn);
+        let open = |path: &Path| match is_unnamed {
+            true => {
+                let above = unnamed::projects_above(split(&here.absolute(path)).0);
+                unnamed::open(path, &foreign, &above)
+            }
+            false => foreign.file(path),
+        };
         let sources =
-            files.iter().map(|path| source(path, &foreign)).collect::<anyhow::Result<Vec<_>>>()?;
+            files.iter().map(|path| source(path, open)).collect::<anyhow::Result<Vec<_>>>()?;
         let named = environment.get("COMPOSE_PROFILES").into_iter().flat_map(|it| it.split(','));
         let named = named.map(str::trim).filter(|name| !name.is_empty());
         let profiles = match self.profile.as_slice() {
@@ -190,6 +195,16 @@ impl Files {
         })
     }
 
+    /// Those that the caller may mean, before a `.env` has had a say.
+    fn projects_meant(&self, here: &Here, own: &Variables) -> Vec<Foreign> {
+        if !self.is_usual() {
+            return Vec::new();
+        }
+        let of_shell = named(own).and_then(|files| Some(project(files.first()?)));
+        let above = self.project_directory.is_none().then(|| unnamed::projects_above(&here.folder));
+        above.into_iter().flatten().chain(of_shell).collect()
+    }
+
     /// That of the project, absolute.
     fn folder_of(&self, here: &Here, files: &[PathBuf]) -> anyhow::Result<PathBuf> {
         let first = files.iter().find(|path| path.as_path() != Path::new("-"));
@@ -204,50 +219,23 @@ impl Files {
     }
 }
 
-/// Files that nobody has named are taken from here and above: not where they may be a container's or a stranger's.
-fn check_place(here: &Path) -> anyhow::Result<()> {
-    let names = || USUAL.iter().chain(&OVERRIDES).chain(&[".env"]);
-    let mut seen: Vec<PathBuf> = Vec::new();
-    for folder in here.ancestors() {
-        if let Some(file) = USUAL.iter().map(|name| folder.join(name)).find(|file| file.exists()) {
-            let project = Foreign::of_project(Some(file));
-            seen.iter().try_for_each(|own| refuse_containers(own, &project))?;
-        }
-        seen.extend(names().map(|name| folder.join(name)).filter(|file| file.exists()));
-    }
-    Ok(())
-}
-
-/// A file that a container may have written is none of that project's.
-fn refuse_containers(unnamed: &Path, project: &Foreign) -> anyhow::Result<()> {
-    let is_foreign = || project.find(unnamed, How::KeepLink).map_or(true, |found| found.is_foreign);
-    if unnamed.exists() && is_foreign() {
-        bail!("{} may be a container's; name the compose file with -f", unnamed.display());
-    }
-    Ok(())
-}
-
-/// Nor is a stranger's taken from a folder such as /tmp.
-pub(super) fn refuse_strangers(unnamed: &Path) -> io::Result<()> {
-    match Foreign::default().find(unnamed, How::KeepLink) {
-        Ok(found) if found.is_planted => Err(planted(&found.real)),
-        _ => Ok(()),
-    }
-}
-
-/// What is taken when no file is named.
-fn found(here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
+/// The compose files that variables name.
+fn named(environment: &Variables) -> Option<Vec<PathBuf>> {
     let said = |name: &str| environment.get(name).filter(|text| !text.is_empty());
-    if let Some(files) = said("COMPOSE_FILE") {
-        let separator = said("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
-        let files = files.split(separator).filter(|file| !file.is_empty());
-        return Ok(files.map(PathBuf::from).collect());
+    let separator = said("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
+    let files = said("COMPOSE_FILE")?.split(separator).filter(|file| !file.is_empty());
+    Some(files.map(PathBuf::from).collect())
+}
+
+/// What is taken when no option names a file.
+fn found(here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
+    if let Some(files) = named(environment) {
+        return Ok(files);
     }
     for folder in here.ancestors() {
         let Some(file) = first(folder, &USUAL) else { continue };
         let short = |path: PathBuf| path.strip_prefix(here).map(Path::to_path_buf).unwrap_or(path);
         let files = [Some(file), first(folder, &OVERRIDES)];
-        files.iter().flatten().try_for_each(|file| refuse_strangers(file))?;
         return Ok(files.into_iter().flatten().map(short).collect());
     }
     bail!("no compose file here or above; name one with -f FILE")
@@ -264,20 +252,26 @@ fn first(folder: &Path, names: &[&str]) -> Option<PathBuf> {
     Some(first)
 }
 
-fn source(path: &Path, foreign: &Foreign) -> anyhow::Result<SourceFile> {
+fn source(path: &Path, open: impl Fn(&Path) -> io::Result<File>) -> anyhow::Result<SourceFile> {
     let text = match path == Path::new("-") {
         true => {
             read_text(io::stdin().lock()).and_then(decoded).context("can't read standard input")?
         }
-        false => text(&path.to_string_lossy(), foreign)
+        false => open(path)
+            .and_then(text)
             .with_context(|| format!("can't read the compose file {}", path.display()))?,
     };
     Ok(SourceFile::new(path.display().to_string(), text))
 }
 
+/// One that compose files ask for. Nobody has named the `.env` beside an included one.
+fn asked_for(path: &str, foreign: &Foreign) -> io::Result<String> {
+    let path = Path::new(path);
+    text(if path.ends_with(".env") { foreign.unnamed_file(path) } else { foreign.file(path) }?)
+}
+
 /// All of a file that is a text.
-pub(super) fn text(path: &str, foreign: &Foreign) -> io::Result<String> {
-    let file = foreign.file(path)?;
+pub(super) fn text(file: File) -> io::Result<String> {
     if file.metadata()?.is_dir() {
         return Err(ErrorKind::IsADirectory.into());
     }

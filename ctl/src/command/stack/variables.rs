@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 use shoal_compose::{Diagnostic, dotenv};
 
-use super::files;
+use super::{files, unnamed};
 use crate::foreign::Foreign;
 
 pub(super) type Variables = BTreeMap<String, String>;
@@ -34,21 +34,19 @@ pub(super) fn named_files(own: &Variables) -> Vec<PathBuf> {
 }
 
 /// Those that are known, and below them those of the files; without any, of the folder's `.env`. What the user should
-/// know of them is added to `told`.
+/// know of them is added to `told`. `projects`: as for [`unnamed::open`].
 pub(super) fn below(
     known: Variables,
     files: &[PathBuf],
     folder: &Path,
     foreign: &Foreign,
+    projects: &[Foreign],
     told: &mut Vec<Diagnostic>,
 ) -> anyhow::Result<Variables> {
     let usual = [folder.join(".env")];
     let is_usual = files.is_empty();
     if is_usual && is_on(NO_ENV_FILE, known.get(NO_ENV_FILE).map(String::as_str))? {
         return Ok(known);
-    }
-    if is_usual {
-        files::refuse_strangers(&usual[0])?;
     }
     let files = if is_usual { usual.as_slice() } else { files };
     let mut read = Variables::new();
@@ -57,7 +55,9 @@ pub(super) fn below(
         let home = path.strip_prefix("~").ok().zip(known.get("HOME"));
         let path = home.map_or_else(|| path.clone(), |(rest, home)| Path::new(home).join(rest));
         let shown = path.to_string_lossy();
-        let text = match files::text(&shown, foreign) {
+        let file =
+            if is_usual { unnamed::open(&path, foreign, projects) } else { foreign.file(&path) };
+        let text = match file.and_then(files::text) {
             Ok(text) => text,
             // A folder of that name is none: Python's virtual environments are often called so.
             Err(error)
@@ -101,7 +101,7 @@ mod tests {
         let file = folder.path().join(".env");
         let own = Variables::from([("OWN".to_owned(), "own".to_owned())]);
         let read = |files: &[PathBuf]| {
-            below(own.clone(), files, folder.path(), &Foreign::default(), &mut Vec::new())
+            below(own.clone(), files, folder.path(), &Foreign::default(), &[], &mut Vec::new())
         };
         let usual = || read(&[]);
         let named = || read(std::slice::from_ref(&file));

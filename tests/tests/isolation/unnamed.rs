@@ -1,0 +1,97 @@
+//! Files that `ctl` takes because they are there, where a container or a login has put them.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+
+use crate::lab::Lab;
+
+const OWN: &str = "services: {web: {image: '${IMAGE:-own}'}}";
+const CHOSEN: &str = "services: {web: {image: chosen}}";
+
+/// Whether `ctl stack config` there has what the other has chosen.
+fn is_taken(agent: &shoal_tests::Agent, folder: &Path, variables: &[(&str, &str)]) -> bool {
+    let mut ctl = Command::new(shoal_tests::binary("ctl"));
+    ctl.args(["--host", &format!("unix://{}", agent.socket().display()), "stack", "config"]);
+    let done = ctl.current_dir(folder).envs(variables.iter().copied()).output().unwrap();
+    String::from_utf8_lossy(&done.stdout).contains("image: chosen")
+}
+
+#[test]
+fn no_file_is_taken_that_comes_and_goes() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["src"]);
+    fs::write(share.join("compose.yaml"), OWN).unwrap();
+    fs::set_permissions(&share, Permissions::from_mode(0o1777)).unwrap();
+    lab.run(&["-v", &format!("{text}/src:/app")], &["true"]);
+    for (name, text) in [
+        ("src/compose.yaml", CHOSEN),
+        ("src/.env", "IMAGE=chosen"),
+        ("compose.override.yml", CHOSEN),
+        (".env", "IMAGE=chosen"),
+    ] {
+        let (file, away) = (share.join(name), share.join("away"));
+        fs::write(&away, text).unwrap();
+        chown(&away, Some(4242), None).unwrap();
+        thread::scope(|scope| {
+            let (agent, here) = (&lab.agent, file.parent().unwrap());
+            let tries = scope.spawn(|| (0..40).any(|_| is_taken(agent, here, &[])));
+            while !tries.is_finished() {
+                fs::rename(&away, &file).unwrap();
+                fs::rename(&file, &away).unwrap();
+            }
+            assert!(!tries.join().unwrap(), "{name}");
+        });
+        fs::remove_file(away).unwrap();
+    }
+}
+
+#[test]
+fn no_containers_env_file_says_which_compose_file_it_is() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["src"]);
+    let here = share.join("src");
+    lab.run(&["-v", &format!("{text}/src:/app")], &["true"]);
+    fs::write(here.join("app.yml"), CHOSEN).unwrap();
+    fs::write(share.join("app.yml"), OWN).unwrap();
+    fs::write(here.join(".env"), "COMPOSE_PATH_SEPARATOR=../").unwrap();
+    assert!(!is_taken(&lab.agent, &here, &[("COMPOSE_FILE", "../app.yml")]));
+
+    fs::write(share.join("compose.yaml"), OWN).unwrap();
+    fs::write(here.join("env"), "COMPOSE_FILE=app.yml").unwrap();
+    // It leads somewhere only while a path is being walked.
+    for held in 3..20 {
+        let link = format!("{}proc/self/fd/{held}/proc/self/cwd/env", "../".repeat(20));
+        fs::remove_file(here.join(".env")).unwrap();
+        symlink(link, here.join(".env")).unwrap();
+        assert!(!is_taken(&lab.agent, &here, &[]), "{held}");
+    }
+}
+
+#[test]
+fn no_strangers_env_file_is_taken_beside_an_included_file() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, _) = lab.share(&["tmp"]);
+    fs::set_permissions(share.join("tmp"), Permissions::from_mode(0o1777)).unwrap();
+    fs::write(share.join("compose.yaml"), "include: [tmp/app.yml]").unwrap();
+    fs::write(share.join("tmp/app.yml"), OWN).unwrap();
+    fs::write(share.join("tmp/.env"), "IMAGE=chosen").unwrap();
+    assert!(is_taken(&lab.agent, &share, &[]));
+    chown(share.join("tmp/.env"), Some(4242), None).unwrap();
+    assert!(!is_taken(&lab.agent, &share, &[]));
+}
+
+#[test]
+fn no_login_is_kept_by_a_containers_link() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&[""]);
+    lab.run(&["-v", &format!("{text}:/root/.docker")], &["true"]);
+    let settings = r#"{"auths": {"registry.test": {"auth": "YTpi"}}}"#;
+    let file = lab.agent.file("settings", settings);
+    symlink(&file, share.join("config.json")).unwrap();
+    let refused = lab.ctl(&["--config", &text, "logout", "registry.test"]);
+    assert!(refused.stderr.contains("a link leads out"), "{refused:?}");
+    assert_eq!(fs::read_to_string(file).unwrap(), settings);
+}
