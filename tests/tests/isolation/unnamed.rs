@@ -11,11 +11,17 @@ use crate::lab::Lab;
 const OWN: &str = "services: {web: {image: '${IMAGE:-own}'}}";
 const CHOSEN: &str = "services: {web: {image: chosen}}";
 
-/// Whether `ctl stack config` there has what the other has chosen.
-fn is_taken(agent: &shoal_tests::Agent, folder: &Path, variables: &[(&str, &str)]) -> bool {
+/// Whether `ctl stack config` there has what the other has chosen. `words`: variables and options.
+fn is_taken(agent: &shoal_tests::Agent, folder: &Path, words: &[&str]) -> bool {
     let mut ctl = Command::new(shoal_tests::binary("ctl"));
     ctl.args(["--host", &format!("unix://{}", agent.socket().display()), "stack", "config"]);
-    let done = ctl.current_dir(folder).envs(variables.iter().copied()).output().unwrap();
+    for word in words {
+        match word.split_once('=') {
+            Some((name, value)) => ctl.env(name, value),
+            None => ctl.arg(word),
+        };
+    }
+    let done = ctl.current_dir(folder).output().unwrap();
     String::from_utf8_lossy(&done.stdout).contains("image: chosen")
 }
 
@@ -57,10 +63,19 @@ fn no_containers_env_file_says_which_compose_file_it_is() {
     fs::write(here.join("app.yml"), CHOSEN).unwrap();
     fs::write(share.join("app.yml"), OWN).unwrap();
     fs::write(here.join(".env"), "COMPOSE_PATH_SEPARATOR=../").unwrap();
-    assert!(!is_taken(&lab.agent, &here, &[("COMPOSE_FILE", "../app.yml")]));
+    assert!(!is_taken(&lab.agent, &here, &["COMPOSE_FILE=../app.yml"]));
 
     fs::write(share.join("compose.yaml"), OWN).unwrap();
     fs::write(here.join("env"), "COMPOSE_FILE=app.yml").unwrap();
+    fs::copy(here.join("env"), here.join(".env")).unwrap();
+    for words in [
+        &["--project-directory", "."][..],
+        &["COMPOSE_ENV_FILES=.env"],
+        &["COMPOSE_FILE=app.yml", "--project-directory", ".."],
+    ] {
+        assert!(!is_taken(&lab.agent, &here, words), "{words:?}");
+    }
+    assert!(is_taken(&lab.agent, &here, &["-f", "app.yml"]));
     // It leads somewhere only while a path is being walked.
     for held in 3..20 {
         let link = format!("{}proc/self/fd/{held}/proc/self/cwd/env", "../".repeat(20));

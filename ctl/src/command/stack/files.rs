@@ -150,7 +150,7 @@ impl Files {
         let mut told = Vec::new();
         // Without a named one, the variables may say which compose file it is.
         let foreign = project(self.file.first().unwrap_or(&asked.join(USUAL[0])));
-        let projects = self.projects_meant(&here, &own);
+        let projects = self.projects_meant(&asked, &own);
         let mut environment =
             variables::below(own.clone(), &env_files, &asked, &foreign, &projects, &mut told)?;
         let is_unnamed = self.is_usual() && named(&environment).is_none();
@@ -162,22 +162,24 @@ impl Files {
         let foreign = project(files.first().map_or(Path::new("-"), PathBuf::as_path));
         // It may be one elsewhere.
         if self.is_usual() && env_files.is_empty() && environment != own {
-            unnamed::check_taken(&asked.join(".env"), &foreign)?;
+            unnamed::check(&asked.join(".env"), &foreign)?;
         }
+        let open = |path: &Path| {
+            let from = match is_unnamed {
+                true => split(&here.absolute(path)).0.to_owned(),
+                // A variable says the same in whatever folder the caller is.
+                false if self.is_usual() && path.is_relative() => here.folder.clone(),
+                false => return foreign.file(path),
+            };
+            unnamed::open(path, &foreign, &unnamed::projects_above(&from))
+        };
+        let sources =
+            files.iter().map(|path| source(path, open)).collect::<anyhow::Result<Vec<_>>>()?;
         // The file may be in another folder, whose .env says what is left to say.
         if folder != asked && env_files.is_empty() {
             environment = variables::below(environment, &[], &folder, &foreign, &[], &mut told)?;
         }
         told.iter().for_each(warn);
-        let open = |path: &Path| match is_unnamed {
-            true => {
-                let above = unnamed::projects_above(split(&here.absolute(path)).0);
-                unnamed::open(path, &foreign, &above)
-            }
-            false => foreign.file(path),
-        };
-        let sources =
-            files.iter().map(|path| source(path, open)).collect::<anyhow::Result<Vec<_>>>()?;
         let named = environment.get("COMPOSE_PROFILES").into_iter().flat_map(|it| it.split(','));
         let named = named.map(str::trim).filter(|name| !name.is_empty());
         let profiles = match self.profile.as_slice() {
@@ -195,14 +197,13 @@ impl Files {
         })
     }
 
-    /// Those that the caller may mean, before a `.env` has had a say.
-    fn projects_meant(&self, here: &Here, own: &Variables) -> Vec<Foreign> {
+    /// Those that the caller may mean, before a folder's `.env` has had a say.
+    fn projects_meant(&self, folder: &Path, own: &Variables) -> Vec<Foreign> {
         if !self.is_usual() {
             return Vec::new();
         }
         let of_shell = named(own).and_then(|files| Some(project(files.first()?)));
-        let above = self.project_directory.is_none().then(|| unnamed::projects_above(&here.folder));
-        above.into_iter().flatten().chain(of_shell).collect()
+        unnamed::projects_above(folder).into_iter().chain(of_shell).collect()
     }
 
     /// That of the project, absolute.

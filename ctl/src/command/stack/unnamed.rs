@@ -1,8 +1,8 @@
 //! Files that are taken because they are there: not where they may be a container's, or a stranger's in a folder such as /tmp.
-//! They can have a file come and go, so nothing here rests on having looked for it before.
+//! They can have a file come and go, so none is opened for having been missing when it was judged.
 
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::foreign::{Foreign, How};
@@ -22,21 +22,17 @@ pub(super) fn projects_above(folder: &Path) -> Vec<Foreign> {
 
 /// Opens one, unless its folder is a container's to one of the `projects` that the caller may mean.
 pub(super) fn open(path: &Path, foreign: &Foreign, projects: &[Foreign]) -> io::Result<File> {
-    for project in projects {
-        let found = project.find(path, How::KeepLink)?;
-        if found.is_foreign {
-            return Err(found.stat().map_or(ErrorKind::NotFound.into(), |_| refusal(path)));
-        }
-    }
+    // What is not there now is not opened.
+    path.symlink_metadata()?;
+    projects.iter().try_for_each(|project| check(path, project))?;
     foreign.unnamed_file(path)
 }
 
-/// The same for one that has been taken before the project was known.
-pub(super) fn check_taken(path: &Path, project: &Foreign) -> io::Result<()> {
-    if project.find(path, How::KeepLink)?.is_foreign { Err(refusal(path)) } else { Ok(()) }
-}
-
-fn refusal(path: &Path) -> io::Error {
+/// Refuses one whose folder is a container's to that project, whether it is there or not.
+pub(super) fn check(path: &Path, project: &Foreign) -> io::Result<()> {
+    if !project.find(path, How::KeepLink)?.is_foreign {
+        return Ok(());
+    }
     let path = path.display();
-    io::Error::other(format!("{path} may be a container's; name the compose file with -f"))
+    Err(io::Error::other(format!("{path} may be a container's; name the compose file with -f")))
 }

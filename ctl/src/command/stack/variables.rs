@@ -55,8 +55,12 @@ pub(super) fn below(
         let home = path.strip_prefix("~").ok().zip(known.get("HOME"));
         let path = home.map_or_else(|| path.clone(), |(rest, home)| Path::new(home).join(rest));
         let shown = path.to_string_lossy();
-        let file =
-            if is_usual { unnamed::open(&path, foreign, projects) } else { foreign.file(&path) };
+        let may_be_anothers = is_usual || !projects.is_empty() && path == Path::new(".env");
+        let file = if may_be_anothers {
+            unnamed::open(&path, foreign, projects)
+        } else {
+            foreign.file(&path)
+        };
         let text = match file.and_then(files::text) {
             Ok(text) => text,
             // A folder of that name is none: Python's virtual environments are often called so.
