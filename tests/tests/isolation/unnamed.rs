@@ -76,6 +76,8 @@ fn no_containers_env_file_says_which_compose_file_it_is() {
         assert!(!is_taken(&lab.agent, &here, words), "{words:?}");
     }
     assert!(is_taken(&lab.agent, &here, &["-f", "app.yml"]));
+    symlink(lab.agent.file("hosts.env", "IMAGE=chosen"), here.join("app.env")).unwrap();
+    assert!(!is_taken(&lab.agent, &here, &["--env-file", "app.env"]));
     // It leads somewhere only while a path is being walked.
     for held in 3..20 {
         let link = format!("{}proc/self/fd/{held}/proc/self/cwd/env", "../".repeat(20));

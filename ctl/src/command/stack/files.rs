@@ -149,8 +149,9 @@ impl Files {
         let asked = self.folder_of(&here, &self.file)?;
         let mut told = Vec::new();
         // Without a named one, the variables may say which compose file it is.
-        let foreign = project(self.file.first().unwrap_or(&asked.join(USUAL[0])));
         let projects = self.projects_meant(&asked, &own);
+        let of_folder = || project(self.file.first().unwrap_or(&asked.join(USUAL[0])));
+        let foreign = projects.last().cloned().unwrap_or_else(of_folder);
         let mut environment =
             variables::below(own.clone(), &env_files, &asked, &foreign, &projects, &mut told)?;
         let is_unnamed = self.is_usual() && named(&environment).is_none();
@@ -197,7 +198,7 @@ impl Files {
         })
     }
 
-    /// Those that the caller may mean, before a folder's `.env` has had a say.
+    /// Those that the caller may mean, before a folder's `.env` has had a say. The last is the shell's, or the outermost.
     fn projects_meant(&self, folder: &Path, own: &Variables) -> Vec<Foreign> {
         if !self.is_usual() {
             return Vec::new();
