@@ -112,3 +112,28 @@ fn no_login_is_kept_by_a_containers_link() {
     assert!(refused.stderr.contains("a link leads out"), "{refused:?}");
     assert_eq!(fs::read_to_string(file).unwrap(), settings);
 }
+
+#[test]
+fn a_project_is_known_by_an_env_file_that_names_its_compose_file() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["src"]);
+    lab.run(&["-v", &format!("{text}/src:/app")], &["true"]);
+    fs::write(share.join("src/compose.yaml"), CHOSEN).unwrap();
+    for (above, is_own_project) in [("A=1", true), ("COMPOSE_FILE=app.yml", false)] {
+        fs::write(share.join(".env"), above).unwrap();
+        assert_eq!(is_taken(&lab.agent, &share.join("src"), &[]), is_own_project);
+    }
+}
+
+#[test]
+fn no_strangers_dockerfile_is_taken() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&[""]);
+    fs::set_permissions(&share, Permissions::from_mode(0o1777)).unwrap();
+    let file = format!("{text}/Dockerfile");
+    fs::write(&file, format!("FROM {}", lab.plain())).unwrap();
+    chown(&file, Some(4242), None).unwrap();
+    let refused = lab.ctl(&["build", &text]);
+    assert!(refused.stderr.contains("is another user's"), "{refused:?}");
+    lab.agent.must(&["build", "-f", &file, &text]);
+}

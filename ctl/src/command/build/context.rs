@@ -168,6 +168,7 @@ impl Script {
         file: Option<&Path>,
         foreign: &Foreign,
     ) -> anyhow::Result<Self> {
+        let is_named = file.is_some();
         let file = match file {
             Some(file) => file,
             None => {
@@ -179,7 +180,7 @@ impl Script {
         };
         let path = folder.join(file);
         let name = path.strip_prefix(folder).unwrap_or(&path).display().to_string();
-        Self::named(folder, &path, name, foreign)
+        Self::at(folder, &path, name, foreign, is_named)
     }
 
     /// The same of a path from here, which messages call by the name. It may lead into the folder.
@@ -189,12 +190,25 @@ impl Script {
         name: String,
         foreign: &Foreign,
     ) -> anyhow::Result<Self> {
+        Self::at(folder, path, name, foreign, true)
+    }
+
+    fn at(
+        folder: &Path,
+        path: &Path,
+        name: String,
+        foreign: &Foreign,
+        is_named: bool,
+    ) -> anyhow::Result<Self> {
         let context = foreign.and([folder]);
         // Nobody has named what is beside it, wherever that is.
         let beside = context.and([Path::new(".").join(split(path).0)]);
         Self::open(path, name, |wanted| {
-            let opened =
-                if wanted == path { context.file(wanted) } else { beside.unnamed_file(wanted) };
+            let opened = if is_named && wanted == path {
+                context.file(wanted)
+            } else {
+                beside.unnamed_file(wanted)
+            };
             opened.map_err(|error| match leads_out(&error) {
                 true => io::Error::other("a link leads out of the context; name the file itself"),
                 false => error,

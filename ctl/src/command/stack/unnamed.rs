@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::files;
 use crate::foreign::{Foreign, How};
 
 /// Looked for, in this order, in this folder and those above it (compose specification, "Compose
@@ -16,8 +17,17 @@ pub(super) const USUAL: [&str; 4] =
 pub(super) fn projects_above(folder: &Path) -> Vec<Foreign> {
     let real: Option<PathBuf> = folder.canonicalize().ok().filter(|real| real != folder);
     let above = real.as_deref().into_iter().chain([folder]).flat_map(|one| one.ancestors().skip(1));
-    let files = above.flat_map(|folder| USUAL.map(|name| folder.join(name)));
-    files.filter(|file| file.exists()).map(|file| Foreign::of_project(Some(file))).collect()
+    above.filter_map(project_file).map(|file| Foreign::of_project(Some(file))).collect()
+}
+
+/// What makes a folder a project's: a compose file of a usual name, or a `.env` that names another.
+fn project_file(folder: &Path) -> Option<PathBuf> {
+    let names_one = |file: &PathBuf| {
+        let text = || Foreign::default().unnamed_file(file).and_then(files::text);
+        file.is_file() && text().is_ok_and(|text| text.contains("COMPOSE_FILE"))
+    };
+    let usual = USUAL.into_iter().map(|name| folder.join(name)).find(|file| file.exists());
+    usual.or_else(|| Some(folder.join(".env")).filter(names_one))
 }
 
 /// Opens one, unless its folder is a container's to one of the `projects` that the caller may mean.
