@@ -205,6 +205,9 @@ impl Cli {
         if let Some(folder) = settings::folder(&words) {
             crate::login::look_in(folder);
         }
+        if let Some(host) = settings::host(&words) {
+            crate::foreign::ask(&host);
+        }
         let command = switch::taught(late::made_for(&words, Self::command));
         settings::add_prune_filters(&command, &mut words);
         let command = settings::usual(command, &words);

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Mutex, PoisonError};
 
 use shoal_files::Folder;
 use shoal_files::shared::is_hosts_own;
@@ -23,15 +23,14 @@ const USUAL_RUN_DIR: &str = "/run/shoal";
 /// Bytes of the largest text: whoever writes it says how long it is.
 const MOST_TEXT: u64 = 10 << 20;
 
-static RUN_DIR: OnceLock<PathBuf> = OnceLock::new();
+static RUN_DIR: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 /// Says which agent is asked, by the URL of its socket.
 pub(crate) fn ask(host: &str) {
     let socket =
         host.strip_prefix("unix://").map(|path| fs::canonicalize(path).unwrap_or(path.into()));
-    if let Some(dir) = socket.as_deref().and_then(Path::parent) {
-        RUN_DIR.get_or_init(|| dir.to_owned());
-    }
+    *RUN_DIR.lock().unwrap_or_else(PoisonError::into_inner) =
+        socket.as_deref().and_then(Path::parent).map(Path::to_owned);
 }
 
 /// Those folders: all that this host's agent has listed, volumes, and those that a command knows of.
@@ -39,20 +38,35 @@ pub(crate) fn ask(host: &str) {
 pub(crate) struct Foreign {
     /// Some may be yet to be made.
     named: Vec<PathBuf>,
-    /// Who can write to a folder around it asks for what he likes: those are none.
-    compose_file: Option<PathBuf>,
+    trusted: Trusted,
+}
+
+/// Who can write to a folder around a compose file asks for what he likes: those are none.
+#[derive(Debug, Default, Clone)]
+enum Trusted {
+    #[default]
+    Nothing,
+    /// Those around this file.
+    Project(PathBuf),
+    /// Those of and around the projects that the agent has listed.
+    ListedProjects,
 }
 
 impl Foreign {
     /// With these too.
     pub(crate) fn and<P: Into<PathBuf>>(&self, folders: impl IntoIterator<Item = P>) -> Self {
         let named = self.named.iter().cloned().chain(folders.into_iter().map(Into::into));
-        Self { named: named.collect(), compose_file: self.compose_file.clone() }
+        Self { named: named.collect(), trusted: self.trusted.clone() }
     }
 
     /// For what a compose file names, whose path is absolute; none: it is standard input.
     pub(crate) fn of_project(compose_file: Option<PathBuf>) -> Self {
-        Self { named: Vec::new(), compose_file }
+        Self { named: Vec::new(), trusted: compose_file.map_or(Trusted::Nothing, Trusted::Project) }
+    }
+
+    /// For the files that say which project it is (docs/decisions/0035).
+    pub(crate) fn of_listed_projects() -> Self {
+        Self { named: Vec::new(), trusted: Trusted::ListedProjects }
     }
 
     /// Holds what the path means, or the place for it.
@@ -60,13 +74,18 @@ impl Foreign {
     /// # Errors
     /// A link leads out ([`leads_out`]), or a folder on the way can't be entered.
     pub(crate) fn find(&self, path: &Path, how: How) -> io::Result<Found> {
-        let real = self.compose_file.as_ref().and_then(|file| file.canonicalize().ok());
+        let compose_file = match &self.trusted {
+            Trusted::Project(file) => Some(file),
+            Trusted::Nothing | Trusted::ListedProjects => None,
+        };
+        let real = compose_file.and_then(|file| file.canonicalize().ok());
         let around =
-            self.compose_file.iter().chain(&real).flat_map(|file| file.ancestors().skip(1));
+            compose_file.into_iter().chain(&real).flat_map(|file| file.ancestors().skip(1));
         let known = Known {
             written: listed()?,
             named: self.named.iter().filter_map(|folder| identity(folder)).collect(),
             trusted: around.filter_map(identity).collect(),
+            trusts_listed: matches!(self.trusted, Trusted::ListedProjects),
         };
         walk::walk(path, how, &known)
     }
@@ -136,8 +155,14 @@ fn listed() -> io::Result<Written> {
     };
     // The socket may be one that is forwarded from another host.
     let mut written = read(Path::new(USUAL_RUN_DIR))?;
-    if let Some(dir) = RUN_DIR.get().filter(|dir| *dir != Path::new(USUAL_RUN_DIR)) {
-        written.extend(read(dir)?);
+    let asked = RUN_DIR.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    if let Some(dir) = asked.filter(|dir| dir != Path::new(USUAL_RUN_DIR)) {
+        let mut more = read(&dir)?;
+        // In a folder such as /tmp it may be a stranger's.
+        if !fs::metadata(&dir).is_ok_and(|dir| dir.mode() & 0o022 == 0) {
+            more.projects.clear();
+        }
+        written.extend(more);
     }
     Ok(written)
 }
@@ -151,6 +176,7 @@ struct Known {
     written: Written,
     named: Vec<Identity>,
     trusted: Vec<Identity>,
+    trusts_listed: bool,
 }
 
 impl Rules for Known {
@@ -163,7 +189,11 @@ impl Rules for Known {
         let is_hosts = || {
             folder.starts_with("/proc") || folder == Path::new("/dev/pts") || is_hosts_own(folder)
         };
-        is_written && !self.trusted.contains(&identity) && !is_hosts()
+        let is_trusted = || {
+            self.trusted.contains(&identity)
+                || self.trusts_listed && self.written.has_project_in(folder)
+        };
+        is_written && !is_trusted() && !is_hosts()
     }
 
     fn is_guarded(&self, path: &Path) -> bool {

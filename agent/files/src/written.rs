@@ -21,6 +21,7 @@ const LONGEST_PART: usize = 512;
 
 const FOLDER: u8 = b'w';
 const GUARDED: u8 = b'g';
+const PROJECT: u8 = b'p';
 
 /// Absolute paths without links.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub struct Written {
     pub folders: BTreeSet<PathBuf>,
     /// Parts of them, or all of one, that it was kept from, as by a mount over them.
     pub guarded: BTreeSet<PathBuf>,
+    /// Folders whose compose files the operator has taken for his own, written or not (docs/decisions/0035).
+    pub projects: BTreeSet<PathBuf>,
 }
 
 impl Written {
@@ -59,6 +62,7 @@ impl Written {
             match entry {
                 [FOLDER, rest @ ..] => written.folders.insert(path(rest)),
                 [GUARDED, rest @ ..] => written.guarded.insert(path(rest)),
+                [PROJECT, rest @ ..] => written.projects.insert(path(rest)),
                 _ => continue,
             };
         }
@@ -69,7 +73,9 @@ impl Written {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for (kind, paths) in [(FOLDER, &self.folders), (GUARDED, &self.guarded)] {
+        for (kind, paths) in
+            [(FOLDER, &self.folders), (GUARDED, &self.guarded), (PROJECT, &self.projects)]
+        {
             for path in paths {
                 bytes.extend([0, kind]);
                 // No path has a zero, and what follows one would be another entry.
@@ -92,7 +98,11 @@ impl Written {
             let innermost = part.ancestors().find(|folder| self.folders.contains(*folder));
             guarded.insert(innermost.filter(is_full).unwrap_or(part).to_owned());
         }
-        Self { folders: &self.folders - &other.folders, guarded: &guarded - &other.guarded }
+        Self {
+            folders: &self.folders - &other.folders,
+            guarded: &guarded - &other.guarded,
+            projects: &self.projects - &other.projects,
+        }
     }
 
     /// Those that lie within a folder, by their paths from there.
@@ -104,7 +114,17 @@ impl Written {
                 .map(Path::to_owned)
                 .collect()
         };
-        Self { folders: of(&self.folders), guarded: of(&self.guarded) }
+        Self {
+            folders: of(&self.folders),
+            guarded: of(&self.guarded),
+            projects: of(&self.projects),
+        }
+    }
+
+    /// Whether a folder is a project's, or around one.
+    #[must_use]
+    pub fn has_project_in(&self, folder: &Path) -> bool {
+        below(&self.projects, folder).next().is_some()
     }
 
     /// Whether whoever may have made a link had all of the place that it leads to. Neither path passes a link.
@@ -120,12 +140,13 @@ impl Written {
     pub fn extend(&mut self, other: Self) {
         self.folders.extend(other.folders);
         self.guarded.extend(other.guarded);
+        self.projects.extend(other.projects);
     }
 
-    /// Paths of both kinds.
+    /// Paths of all kinds.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.folders.len() + self.guarded.len()
+        self.folders.len() + self.guarded.len() + self.projects.len()
     }
 }
 
@@ -143,13 +164,15 @@ mod tests {
         let mut list = Written::default();
         for start in 0..5 {
             let guarded = (0..100).map(|part| format!("/srv/{start}/{part}").into()).collect();
-            list.extend(Written { folders: ["/srv".into()].into(), guarded }.additions_to(&list));
+            let new = Written { folders: ["/srv".into()].into(), guarded, ..Written::default() };
+            list.extend(new.additions_to(&list));
             let lets_lead = |place| list.lets_lead(Path::new("/srv/link"), Path::new(place));
             assert_eq!(lets_lead("/srv/4/99"), start == 0);
         }
         assert_eq!(list.guarded.len(), MOST_PARTS + 1);
         let guarded = [Path::new("/opt").join("a".repeat(LONGEST_PART))].into();
-        let new = Written { folders: ["/opt".into()].into(), guarded }.additions_to(&list);
+        let new = Written { folders: ["/opt".into()].into(), guarded, ..Written::default() }
+            .additions_to(&list);
         assert_eq!(new.guarded, new.folders);
     }
 
@@ -165,6 +188,7 @@ mod tests {
         let of = |folder: &str| Written {
             folders: [folder.into()].into(),
             guarded: [Path::new(folder).join("a\nb")].into(),
+            projects: [folder.into()].into(),
         };
         let bytes = [&of("/srv/one").encode()[..7], &of("/srv/two").encode()].concat();
         let read = Written::decode(&bytes);

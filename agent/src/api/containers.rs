@@ -4,6 +4,7 @@
 mod commit;
 mod execs;
 mod files;
+mod projects;
 mod show;
 mod stats;
 mod streams;
@@ -446,6 +447,17 @@ impl Containers for ContainersApi {
         let (caller, request) = (Caller::of(&request), request.into_inner());
         let target = self.target(&request.container)?;
         files::copy_from(self.node(), &target, &request, &caller).await.map(Response::new)
+    }
+
+    async fn trust_projects(
+        &self,
+        request: Request<v1::TrustProjectsRequest>,
+    ) -> Reply<v1::TrustProjectsResponse> {
+        let singles = self.singles.clone();
+        let trust = move || projects::trust(singles.node(), request.into_inner());
+        let done = tokio::task::spawn_blocking(trust).await;
+        done.map_err(|error| Status::internal(error.to_string()))??;
+        Ok(Response::new(v1::TrustProjectsResponse {}))
     }
 
     async fn copy_to_container(

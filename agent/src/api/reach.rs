@@ -83,7 +83,8 @@ impl Form {
     /// None: it is about no container that is there.
     fn of(method: &str) -> Option<Self> {
         match method {
-            "CreateContainer" | "ListContainers" | "GetNodeNetwork" | "WatchNode" => None,
+            "CreateContainer" | "ListContainers" | "GetNodeNetwork" | "WatchNode"
+            | "TrustProjects" => None,
             "AttachContainer" | "ExecContainer" | "CopyToContainer" => Some(Self::Header),
             "ContainerStats" => Some(Self::Several),
             _ => Some(Self::One),

@@ -1,6 +1,7 @@
 //! Keeps the node's list of the folders that containers have been able to write to ([`shoal_files::written`]): on the disk, and
 //! as a copy beside the socket for those who may use that.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
@@ -61,6 +62,16 @@ impl WrittenFolders {
         Ok(())
     }
 
+    /// Takes the projects in these folders off the list.
+    ///
+    /// # Errors
+    /// There is no room.
+    pub(crate) fn revoke(&self, folders: &BTreeSet<PathBuf>) -> io::Result<()> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.written.projects.retain(|path| !path.ancestors().any(|one| folders.contains(one)));
+        self.replace(&known.written)
+    }
+
     /// Where others read it.
     pub(crate) fn copy(&self) -> &Path {
         &self.copy
@@ -72,12 +83,18 @@ impl WrittenFolders {
     }
 
     fn drop_missing(&self, known: &mut Known) -> io::Result<()> {
-        let Written { folders, guarded } = &mut known.written;
-        folders.retain(|path| !matches!(path.try_exists(), Ok(false)));
+        let Written { folders, guarded, projects } = &mut known.written;
+        let is_there = |path: &PathBuf| !matches!(path.try_exists(), Ok(false));
+        folders.retain(is_there);
+        projects.retain(is_there);
         guarded.retain(|path| path.ancestors().any(|folder| folders.contains(folder)));
         known.most = MANY.max(2 * known.written.count());
-        file::replace(&self.file, |file| file.write_all(&known.written.encode()))?;
-        publish(&self.copy, self.group, &known.written)
+        self.replace(&known.written)
+    }
+
+    fn replace(&self, written: &Written) -> io::Result<()> {
+        file::replace(&self.file, |file| file.write_all(&written.encode()))?;
+        publish(&self.copy, self.group, written)
     }
 }
 

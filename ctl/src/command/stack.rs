@@ -7,7 +7,7 @@ mod deploy;
 mod files;
 mod here;
 mod push;
-mod unnamed;
+mod trust;
 mod variables;
 mod volumes;
 mod written;
@@ -45,6 +45,8 @@ pub(crate) enum Command {
     Push(push::Push),
     /// Show what compose files say together, with everything resolved; needs no agent
     Config(config::Config),
+    /// Take a folder's compose file without -f, although containers have been able to write there
+    Trust(trust::Trust),
     /// List the stacks
     #[command(visible_alias = "list")]
     Ls(Ids),
@@ -108,6 +110,7 @@ pub(super) async fn run(
         Command::Push(args) => args.run(client, &read(loaded)?).await,
         // It was done before there was a client.
         Command::Config(_) => Ok(ExitCode::SUCCESS),
+        Command::Trust(args) => args.run(client).await,
         Command::Ls(ids) => ls(client, &ids).await,
         Command::Ps { stack, listing } => {
             let request = ListTasksRequest { stack, ..ListTasksRequest::default() };

@@ -104,7 +104,7 @@ impl Found {
     }
 
     /// See [`super::Foreign::file`].
-    pub(super) fn read(&self) -> io::Result<File> {
+    pub(crate) fn read(&self) -> io::Result<File> {
         let is_folder = self.stat().is_some_and(|found| kind(found) == FileType::Directory);
         match self.is_foreign && !is_folder {
             true => regular_at(&self.itself()?)?

@@ -105,23 +105,53 @@ fn no_login_is_kept_by_a_containers_link() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&[""]);
     lab.run(&["-v", &format!("{text}:/root/.docker")], &["true"]);
-    let settings = r#"{"auths": {"registry.test": {"auth": "YTpi"}}}"#;
+    let settings = r#"{"auths": {"registry.test": {"auth": "YTpi"}}, "imagesFormat": "hosts"}"#;
     let file = lab.agent.file("settings", settings);
     symlink(&file, share.join("config.json")).unwrap();
     let refused = lab.ctl(&["--config", &text, "logout", "registry.test"]);
     assert!(refused.stderr.contains("a link leads out"), "{refused:?}");
     assert_eq!(fs::read_to_string(file).unwrap(), settings);
+    assert!(!lab.ctl(&["--config", &text, "images"]).stdout.contains("hosts"));
 }
 
 #[test]
-fn a_project_is_known_by_an_env_file_that_names_its_compose_file() {
+fn a_containers_folder_is_a_projects_only_by_the_operators_word() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["src"]);
+    let (inner, inner_text) = (share.join("src"), format!("{text}/src"));
+    let taken = || [&share, &inner].map(|folder| is_taken(&lab.agent, folder, &[]));
+    for folder in [&share, &inner] {
+        lab.run(&["-v", &format!("{}:/app", folder.display())], &["true"]);
+        fs::write(folder.join("compose.yaml"), CHOSEN).unwrap();
+    }
+    assert_eq!(taken(), [false, false]);
+
+    let file = format!("{text}/app.yml");
+    fs::write(&file, format!("services: {{web: {{image: '{}', scale: 0}}}}", lab.plain())).unwrap();
+    lab.agent.must(&["stack", "deploy", "-d", "-f", &file, "app"]);
+    assert_eq!(taken(), [true, false]);
+    lab.agent.must(&["stack", "trust", &inner_text]);
+    assert_eq!(taken(), [true, true]);
+    lab.agent.must(&["stack", "trust", "--revoke", &text]);
+    assert_eq!(taken(), [false, false]);
+}
+
+#[test]
+fn a_containers_env_file_that_is_named_gives_values_and_no_compose_file() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["src"]);
     lab.run(&["-v", &format!("{text}/src:/app")], &["true"]);
-    fs::write(share.join("src/compose.yaml"), CHOSEN).unwrap();
-    for (above, is_own_project) in [("A=1", true), ("COMPOSE_FILE=app.yml", false)] {
-        fs::write(share.join(".env"), above).unwrap();
-        assert_eq!(is_taken(&lab.agent, &share.join("src"), &[]), is_own_project);
+    fs::write(share.join("compose.yaml"), OWN).unwrap();
+    for name in ["src/app.yml", "debug.yml"] {
+        fs::write(share.join(name), CHOSEN).unwrap();
+    }
+    for (line, expected) in [
+        ("IMAGE=chosen", true),
+        ("COMPOSE_FILE=src/app.yml", false),
+        ("COMPOSE_FILE=debug.yml", false),
+    ] {
+        fs::write(share.join("src/env"), line).unwrap();
+        assert_eq!(is_taken(&lab.agent, &share, &["--env-file", "src/env"]), expected, "{line}");
     }
 }
 

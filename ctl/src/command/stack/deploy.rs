@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 use super::beside;
 use super::build::{When, before_deploy};
 use super::files::Files;
+use super::trust;
 use super::variables::is_on;
 use super::written::Written;
 use crate::client::Client;
@@ -190,6 +191,7 @@ pub(super) async fn run(
     mut stack: Stack,
 ) -> anyhow::Result<ExitCode> {
     let others = args.others(&stack)?;
+    trust::deployed(client, &stack).await;
     if let Some(code) = before_deploy(client, &mut stack, args.when_to_build()).await? {
         return Ok(code);
     }

@@ -9,14 +9,21 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
-use shoal_files::split;
 
 use super::here::Here;
-use super::unnamed::{self, USUAL};
-use super::variables::{self, Variables};
+use super::trust;
+use super::variables::{self, Open, Variables};
 use super::written::{Written, project};
-use crate::foreign::{Foreign, read_text};
+use crate::foreign::{Foreign, How, read_text};
 use crate::output;
+
+const FILE: &str = "COMPOSE_FILE";
+const SEPARATOR: &str = "COMPOSE_PATH_SEPARATOR";
+
+/// Looked for, in this order, in this folder and those above it (compose specification, "Compose
+/// file").
+const USUAL: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 /// The first of them that is there goes over the usual file (compose specification, "Merge").
 const OVERRIDES: [&str; 4] = [
@@ -148,37 +155,25 @@ impl Files {
         };
         let asked = self.folder_of(&here, &self.file)?;
         let mut told = Vec::new();
-        // Without a named one, the variables may say which compose file it is.
-        let projects = self.projects_meant(&asked, &own);
-        let of_folder = || project(self.file.first().unwrap_or(&asked.join(USUAL[0])));
-        let foreign = projects.last().cloned().unwrap_or_else(of_folder);
-        let mut environment =
-            variables::below(own.clone(), &env_files, &asked, &foreign, &projects, &mut told)?;
-        let is_unnamed = self.is_usual() && named(&environment).is_none();
-        let files = match self.file.as_slice() {
-            [] => here.meant(&found(&here.folder, &environment)?),
-            files => here.meant(files),
+        let mut read =
+            |open: Open<'_>| variables::below(own.clone(), &env_files, &asked, open, &mut told);
+        let (sources, mut environment) = match here.meant(&self.file).as_slice() {
+            [] => self.discover(&here, &own, read)?,
+            files @ [first, ..] => {
+                let foreign = project(first);
+                let environment = read(&mut |path| match env_files.is_empty() {
+                    true => foreign.unnamed_file(path),
+                    false => foreign.file(path),
+                })?;
+                (sources(files, |path| foreign.file(path))?, environment)
+            }
         };
+        let files: Vec<PathBuf> = sources.iter().map(|file| PathBuf::from(&file.path)).collect();
         let folder = self.folder_of(&here, &files)?;
-        let foreign = project(files.first().map_or(Path::new("-"), PathBuf::as_path));
-        // It may be one elsewhere.
-        if self.is_usual() && env_files.is_empty() && environment != own {
-            unnamed::check(&asked.join(".env"), &foreign)?;
-        }
-        let open = |path: &Path| {
-            let from = match is_unnamed {
-                true => split(&here.absolute(path)).0.to_owned(),
-                // A variable says the same in whatever folder the caller is.
-                false if self.is_usual() && path.is_relative() => here.folder.clone(),
-                false => return foreign.file(path),
-            };
-            unnamed::open(path, &foreign, &unnamed::projects_above(&from))
-        };
-        let sources =
-            files.iter().map(|path| source(path, open)).collect::<anyhow::Result<Vec<_>>>()?;
         // The file may be in another folder, whose .env says what is left to say.
         if folder != asked && env_files.is_empty() {
-            environment = variables::below(environment, &[], &folder, &foreign, &[], &mut told)?;
+            environment =
+                variables::below(environment, &[], &folder, &mut trust::open_unnamed, &mut told)?;
         }
         told.iter().for_each(warn);
         let named = environment.get("COMPOSE_PROFILES").into_iter().flat_map(|it| it.split(','));
@@ -198,13 +193,30 @@ impl Files {
         })
     }
 
-    /// Those that the caller may mean, before a folder's `.env` has had a say. The last is the shell's, or the outermost.
-    fn projects_meant(&self, folder: &Path, own: &Variables) -> Vec<Foreign> {
-        if !self.is_usual() {
-            return Vec::new();
+    /// The compose files where no option names one, and the variables, which may. `read` reads the env files.
+    fn discover(
+        &self,
+        here: &Here,
+        own: &Variables,
+        read: impl FnOnce(Open<'_>) -> anyhow::Result<Variables>,
+    ) -> anyhow::Result<(Vec<SourceFile>, Variables)> {
+        let mut named = Vec::new();
+        let environment = read(&mut |path| {
+            // A variable says the same in whatever folder the caller is.
+            if self.env_file.is_empty() {
+                return trust::open_unnamed(path);
+            }
+            let found = Foreign::of_listed_projects().find(path, How::Follow)?;
+            found.read().inspect(|_| named.push(found))
+        })?;
+        if [FILE, SEPARATOR].iter().any(|name| environment.get(*name) != own.get(*name)) {
+            named
+                .iter()
+                .try_for_each(trust::check)
+                .context("an env file names the compose file")?;
         }
-        let of_shell = named(own).and_then(|files| Some(project(files.first()?)));
-        unnamed::projects_above(folder).into_iter().chain(of_shell).collect()
+        let files = here.meant(&found(&here.folder, &environment)?);
+        Ok((sources(&files, |path| trust::open_unnamed(&here.folder.join(path)))?, environment))
     }
 
     /// That of the project, absolute.
@@ -224,8 +236,8 @@ impl Files {
 /// The compose files that variables name.
 fn named(environment: &Variables) -> Option<Vec<PathBuf>> {
     let said = |name: &str| environment.get(name).filter(|text| !text.is_empty());
-    let separator = said("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
-    let files = said("COMPOSE_FILE")?.split(separator).filter(|file| !file.is_empty());
+    let separator = said(SEPARATOR).map_or(":", String::as_str);
+    let files = said(FILE)?.split(separator).filter(|file| !file.is_empty());
     Some(files.map(PathBuf::from).collect())
 }
 
@@ -252,6 +264,13 @@ fn first(folder: &Path, names: &[&str]) -> Option<PathBuf> {
         output::note(format!("warning: {first} is taken, and {other} is not"));
     }
     Some(first)
+}
+
+fn sources(
+    files: &[PathBuf],
+    open: impl Fn(&Path) -> io::Result<File>,
+) -> anyhow::Result<Vec<SourceFile>> {
+    files.iter().map(|path| source(path, &open)).collect()
 }
 
 fn source(path: &Path, open: impl Fn(&Path) -> io::Result<File>) -> anyhow::Result<SourceFile> {

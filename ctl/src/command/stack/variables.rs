@@ -2,16 +2,19 @@
 //! ones, `COMPOSE_…`, are found in the same places.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use shoal_compose::{Diagnostic, dotenv};
 
-use super::{files, unnamed};
-use crate::foreign::Foreign;
+use super::files;
 
 pub(super) type Variables = BTreeMap<String, String>;
+
+/// Opens an env file, or says why that is not taken.
+pub(super) type Open<'a> = &'a mut dyn FnMut(&Path) -> io::Result<File>;
 
 const NO_ENV_FILE: &str = "COMPOSE_DISABLE_ENV_FILE";
 
@@ -34,13 +37,12 @@ pub(super) fn named_files(own: &Variables) -> Vec<PathBuf> {
 }
 
 /// Those that are known, and below them those of the files; without any, of the folder's `.env`. What the user should
-/// know of them is added to `told`. `projects`: as for [`unnamed::open`].
+/// know of them is added to `told`.
 pub(super) fn below(
     known: Variables,
     files: &[PathBuf],
     folder: &Path,
-    foreign: &Foreign,
-    projects: &[Foreign],
+    open: Open<'_>,
     told: &mut Vec<Diagnostic>,
 ) -> anyhow::Result<Variables> {
     let usual = [folder.join(".env")];
@@ -55,13 +57,7 @@ pub(super) fn below(
         let home = path.strip_prefix("~").ok().zip(known.get("HOME"));
         let path = home.map_or_else(|| path.clone(), |(rest, home)| Path::new(home).join(rest));
         let shown = path.to_string_lossy();
-        let may_be_anothers = is_usual || !projects.is_empty() && path == Path::new(".env");
-        let file = if may_be_anothers {
-            unnamed::open(&path, foreign, projects)
-        } else {
-            foreign.file(&path)
-        };
-        let text = match file.and_then(files::text) {
+        let text = match open(&path).and_then(files::text) {
             Ok(text) => text,
             // A folder of that name is none: Python's virtual environments are often called so.
             Err(error)
@@ -97,7 +93,6 @@ mod tests {
     use std::path::PathBuf;
 
     use super::{Variables, below, is_on};
-    use crate::foreign::Foreign;
 
     #[test]
     fn an_env_file_may_be_missing_but_not_unreadable() {
@@ -105,7 +100,13 @@ mod tests {
         let file = folder.path().join(".env");
         let own = Variables::from([("OWN".to_owned(), "own".to_owned())]);
         let read = |files: &[PathBuf]| {
-            below(own.clone(), files, folder.path(), &Foreign::default(), &[], &mut Vec::new())
+            below(
+                own.clone(),
+                files,
+                folder.path(),
+                &mut |path| fs::File::open(path),
+                &mut Vec::new(),
+            )
         };
         let usual = || read(&[]);
         let named = || read(std::slice::from_ref(&file));
