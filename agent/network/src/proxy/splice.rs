@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use nix::fcntl::{self, OFlag, SpliceFFlags};
 use nix::unistd;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::retry_on_intr;
+use socket2::SockRef;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::net::tcp::WriteHalf;
@@ -54,7 +57,6 @@ pub(super) async fn both_ways(
             Ok(()) => back.await,
             // The other has gone, and its last answer may be on its way. To close a socket with something unread resets it.
             Err(ErrorKind::ConnectionAborted | ErrorKind::BrokenPipe) => {
-                news.one_has_ended.notify_one();
                 let mut nowhere = tokio::io::sink();
                 tokio::select! {
                     received = back => received.and(sent),
@@ -98,23 +100,50 @@ async fn one_way(
     files: &PortFiles,
     news: &News,
 ) -> io::Result<()> {
+    let passed = pass_on(source, &mut to, files, news).await;
+    news.one_has_ended.notify_one();
+    // Aborted: its container has ended.
+    if passed.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::ConnectionAborted) {
+        until_sent(to.as_ref()).await?;
+    }
+    passed?;
+    match to.shutdown().await {
+        // It is over already, and what it has sent may still have to be passed on.
+        Err(error) if error.kind() == ErrorKind::NotConnected => Ok(()),
+        done => done,
+    }
+}
+
+/// Ends with the source.
+async fn pass_on(
+    source: &TcpStream,
+    to: &mut WriteHalf<'_>,
+    files: &PortFiles,
+    news: &News,
+) -> io::Result<()> {
     loop {
         source.readable().await?;
         let state = match Pipe::new(files) {
             Some(pipe) => pipe.carry(source, to.as_ref(), news).await?,
             // Out of file descriptors: it goes on by what this connection has.
-            None => copy(source, &mut to, news).await?,
+            None => copy(source, to, news).await?,
         };
         if state == Source::Ended {
-            match to.shutdown().await {
-                // It is over already, and what it has sent may still have to be passed on.
-                Err(error) if error.kind() == ErrorKind::NotConnected => {}
-                done => done?,
-            }
-            news.one_has_ended.notify_one();
             return Ok(());
         }
     }
+}
+
+/// Returns when nothing waits in the socket, or it is broken. A closed one drops what waits as soon as more comes for it.
+async fn until_sent(socket: &TcpStream) -> io::Result<()> {
+    // So it is writable only then (the kernel's ip-sysctl, `tcp_notsent_lowat`).
+    SockRef::from(socket).set_tcp_notsent_lowat(1)?;
+    let ready = || poll(&mut [PollFd::new(socket, PollFlags::OUT)], Some(&Timespec::default()));
+    let ask = || match retry_on_intr(ready)? {
+        0 => Err(ErrorKind::WouldBlock.into()),
+        _ => Ok(()),
+    };
+    socket.async_io(Interest::WRITABLE, ask).await
 }
 
 /// What is known of a side that sends, after what came of it was passed on.

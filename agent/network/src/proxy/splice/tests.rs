@@ -244,3 +244,26 @@ async fn an_answer_is_passed_on_when_its_server_can_be_sent_nothing_more() {
     let (_, _, received) = tokio::join!(carry, exchange(server, &answer), read_to_end(&mut client));
     assert!(received == answer, "{} bytes", received.len());
 }
+
+#[tokio::test]
+async fn a_client_that_keeps_sending_gets_the_end_of_a_last_answer() {
+    let (mut client, mut inner) = connected().await;
+    let (mut outer, server) = connected().await;
+    outer.shutdown().await.unwrap();
+    client.set_nodelay(true).unwrap();
+    let carry = async move {
+        both_ways(&mut inner, &mut outer, &PortFiles::of_one(100), DEADLINE).await.unwrap_err()
+    };
+    let talk = async {
+        let (mut buffer, mut received) = ([0; 4096], 0);
+        while let Ok(more @ 1..) = client.read(&mut buffer).await {
+            received += more;
+            let _ = client.write_all(b"more").await;
+            tokio::task::yield_now().await;
+        }
+        received
+    };
+    let answer = noise(6, 8 << 20);
+    let (_, _, received) = tokio::join!(carry, exchange(server, &answer), talk);
+    assert_eq!(received, answer.len());
+}
