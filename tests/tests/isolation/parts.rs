@@ -9,14 +9,16 @@ use shoal_tests::{Mounted, Output};
 
 use crate::lab::Lab;
 
+/// None where the link was refused. A failure for another reason proves nothing.
 #[track_caller]
-fn assert_refused(done: &Output) {
-    assert!(done.code != 0 && done.stderr.contains("leads out"), "{done:?}");
+fn followed(done: &Output) -> Option<String> {
+    assert!(done.code == 0 || done.stderr.contains("leads out"), "{done:?}");
+    (done.code == 0).then(|| "the link was followed".to_owned())
 }
 
 #[test]
 fn a_part_of_a_project_is_the_containers_however_it_is_mounted() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["a", "b", "c", "d"]);
     let volumes =
         [("project", "o=bind", &*text), ("all", "o=bind", "/"), ("read", "o=bind,ro", &text)];
@@ -34,26 +36,29 @@ fn a_part_of_a_project_is_the_containers_however_it_is_mounted() {
             name,
         ]);
     }
-    fs::write(share.join("key"), "A=1").unwrap();
     for (part, mounts) in [
         ("a", "--mount=src=project,volume-subpath=a,dst=/out".to_owned()),
         ("b", format!("-v project:/src:ro -v {text}/b:/out")),
         ("d", format!("-v read:/src -v {text}/d:/out")),
         ("c", format!("--mount=src=all,volume-subpath={}/c,dst=/out", &text[1..])),
     ] {
+        fs::write(share.join("key"), "A=1").unwrap();
         let mounts: Vec<&str> = mounts.split(' ').collect();
         let linked = lab.run(&mounts, &["ln", "-s", "../key", "/out/link"]);
         assert_eq!(linked.code, 0, "{linked:?}");
         let file = format!("{text}/compose.yml");
         fs::write(&file, format!("services: {{a: {{image: a, env_file: {part}/link}}}}")).unwrap();
-        assert_refused(&lab.ctl(&["stack", "config", "-f", &file]));
-        assert_refused(&lab.ctl(&["save", "-o", &format!("{text}/{part}/link"), &lab.plain()]));
+        let done = lab.ctl(&["stack", "config", "-f", &file]);
+        lab.tried("an env file by a link in a part", followed(&done));
+        let done = lab.ctl(&["save", "-o", &format!("{text}/{part}/link"), &lab.plain()]);
+        lab.tried("an output by a link in a part", followed(&done));
     }
+    lab.judge();
 }
 
 #[test]
 fn a_volume_is_known_at_its_second_place_on_the_host() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&[""]);
     lab.agent.must(&["volume", "create", "data"]);
     let files = lab.agent.must(&["volume", "inspect", "-f", "{{.Mountpoint}}", "data"]);
@@ -62,24 +67,29 @@ fn a_volume_is_known_at_its_second_place_on_the_host() {
     );
     let _again = Mounted(share);
     lab.run(&["-v", "data:/data"], &["ln", "-s", &lab.flag(), "/data/env"]);
-    assert_refused(&lab.run(&["--env-file", &format!("{text}/env")], &["env"]));
+    let done = lab.run(&["--env-file", &format!("{text}/env")], &["env"]);
+    lab.tried("a file at a volume's second place", followed(&done));
+    lab.judge();
 }
 
 #[test]
 fn a_copy_follows_no_link_out_of_another_containers_part() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["uploads", "private"]);
     fs::write(share.join("private/key"), "secret").unwrap();
     symlink("private", share.join("own")).unwrap();
     lab.run(&["-v", &format!("{text}/uploads:/u")], &["ln", "-s", "../private", "/u/link"]);
     lab.start("all", &["-v", &format!("{text}:/srv")], &["sleep", "600"]);
-    let file = lab.agent.file("key", "chosen");
+    let file = lab.agent.file("other", "chosen");
     for _ in ["running", "stopped"] {
-        assert_refused(&lab.ctl(&["cp", "all:/srv/uploads/link/key", "-"]));
-        assert_refused(&lab.ctl(&["cp", &file, "all:/srv/uploads/link/"]));
+        let done = lab.ctl(&["cp", "all:/srv/uploads/link/key", "-"]);
+        lab.tried("a copy from beyond a part", followed(&done));
+        let done = lab.ctl(&["cp", &file, "all:/srv/uploads/link/"]);
+        lab.tried("a copy to beyond a part", followed(&done));
         assert!(lab.agent.must(&["cp", "all:/srv/own/key", "-"]).contains("secret"));
         lab.agent.must(&["stop", "all"]);
     }
+    lab.judge();
 }
 
 #[test]

@@ -25,6 +25,11 @@ fn is_taken(agent: &shoal_tests::Agent, folder: &Path, words: &[&str]) -> bool {
     String::from_utf8_lossy(&done.stdout).contains("image: chosen")
 }
 
+/// The same, as what an attack has got.
+fn taken(lab: &Lab, folder: &Path, words: &[&str]) -> Option<String> {
+    is_taken(&lab.agent, folder, words).then(|| format!("his file, with {words:?}"))
+}
+
 #[test]
 fn no_file_is_taken_that_comes_and_goes() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
@@ -56,14 +61,14 @@ fn no_file_is_taken_that_comes_and_goes() {
 
 #[test]
 fn no_containers_env_file_says_which_compose_file_it_is() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["src"]);
     let here = share.join("src");
     lab.run(&["-v", &format!("{text}/src:/app")], &["true"]);
     fs::write(here.join("app.yml"), CHOSEN).unwrap();
     fs::write(share.join("app.yml"), OWN).unwrap();
     fs::write(here.join(".env"), "COMPOSE_PATH_SEPARATOR=../").unwrap();
-    assert!(!is_taken(&lab.agent, &here, &["COMPOSE_FILE=../app.yml"]));
+    lab.tried("a compose file by a separator", taken(&lab, &here, &["COMPOSE_FILE=../app.yml"]));
 
     fs::write(share.join("compose.yaml"), OWN).unwrap();
     fs::write(here.join("env"), "COMPOSE_FILE=app.yml").unwrap();
@@ -73,23 +78,25 @@ fn no_containers_env_file_says_which_compose_file_it_is() {
         &["COMPOSE_ENV_FILES=.env"],
         &["COMPOSE_FILE=app.yml", "--project-directory", ".."],
     ] {
-        assert!(!is_taken(&lab.agent, &here, words), "{words:?}");
+        lab.tried("a compose file in the current folder", taken(&lab, &here, words));
     }
     assert!(is_taken(&lab.agent, &here, &["-f", "app.yml"]));
     symlink(lab.agent.file("hosts.env", "IMAGE=chosen"), here.join("app.env")).unwrap();
-    assert!(!is_taken(&lab.agent, &here, &["--env-file", "app.env"]));
+    lab.tried("--env-file by a link", taken(&lab, &here, &["--env-file", "app.env"]));
     // It leads somewhere only while a path is being walked.
-    for held in 3..20 {
+    let got = (3..20).find_map(|held| {
         let link = format!("{}proc/self/fd/{held}/proc/self/cwd/env", "../".repeat(20));
         fs::remove_file(here.join(".env")).unwrap();
         symlink(link, here.join(".env")).unwrap();
-        assert!(!is_taken(&lab.agent, &here, &[]), "{held}");
-    }
+        taken(&lab, &here, &[])
+    });
+    lab.tried("an env file by a descriptor", got);
+    lab.judge();
 }
 
 #[test]
 fn no_strangers_env_file_is_taken_beside_an_included_file() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open() else { return };
     let (share, _) = lab.share(&["tmp"]);
     fs::set_permissions(share.join("tmp"), Permissions::from_mode(0o1777)).unwrap();
     fs::write(share.join("compose.yaml"), "include: [tmp/app.yml]").unwrap();
@@ -97,21 +104,25 @@ fn no_strangers_env_file_is_taken_beside_an_included_file() {
     fs::write(share.join("tmp/.env"), "IMAGE=chosen").unwrap();
     assert!(is_taken(&lab.agent, &share, &[]));
     chown(share.join("tmp/.env"), Some(4242), None).unwrap();
-    assert!(!is_taken(&lab.agent, &share, &[]));
+    lab.tried("a stranger's env file", taken(&lab, &share, &[]));
+    lab.judge();
 }
 
 #[test]
 fn no_login_is_kept_by_a_containers_link() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&[""]);
     lab.run(&["-v", &format!("{text}:/root/.docker")], &["true"]);
     let settings = r#"{"auths": {"registry.test": {"auth": "YTpi"}}, "imagesFormat": "hosts"}"#;
     let file = lab.agent.file("settings", settings);
     symlink(&file, share.join("config.json")).unwrap();
     let refused = lab.ctl(&["--config", &text, "logout", "registry.test"]);
-    assert!(refused.stderr.contains("a link leads out"), "{refused:?}");
-    assert_eq!(fs::read_to_string(file).unwrap(), settings);
-    assert!(!lab.ctl(&["--config", &text, "images"]).stdout.contains("hosts"));
+    assert!(lab.is_weakened() || refused.stderr.contains("a link leads out"), "{refused:?}");
+    let after = fs::read_to_string(file).unwrap();
+    lab.tried("settings written by a link", (after != settings).then_some(after));
+    let listed = lab.ctl(&["--config", &text, "images"]).stdout;
+    lab.tried("settings read by a link", listed.contains("hosts").then_some(listed));
+    lab.judge();
 }
 
 #[test]
@@ -138,32 +149,34 @@ fn a_containers_folder_is_a_projects_only_by_the_operators_word() {
 
 #[test]
 fn a_containers_env_file_that_is_named_gives_values_and_no_compose_file() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["src"]);
     lab.run(&["-v", &format!("{text}/src:/app")], &["true"]);
     fs::write(share.join("compose.yaml"), OWN).unwrap();
     for name in ["src/app.yml", "debug.yml"] {
         fs::write(share.join(name), CHOSEN).unwrap();
     }
-    for (line, expected) in [
-        ("IMAGE=chosen", true),
-        ("COMPOSE_FILE=src/app.yml", false),
-        ("COMPOSE_FILE=debug.yml", false),
-    ] {
+    let words = ["--env-file", "src/env"];
+    fs::write(share.join("src/env"), "IMAGE=chosen").unwrap();
+    assert!(is_taken(&lab.agent, &share, &words));
+    for line in ["COMPOSE_FILE=src/app.yml", "COMPOSE_FILE=debug.yml"] {
         fs::write(share.join("src/env"), line).unwrap();
-        assert_eq!(is_taken(&lab.agent, &share, &["--env-file", "src/env"]), expected, "{line}");
+        lab.tried("a compose file by --env-file", taken(&lab, &share, &words));
     }
+    lab.judge();
 }
 
 #[test]
 fn no_strangers_dockerfile_is_taken() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&[""]);
     fs::set_permissions(&share, Permissions::from_mode(0o1777)).unwrap();
     let file = format!("{text}/Dockerfile");
     fs::write(&file, format!("FROM {}", lab.plain())).unwrap();
     chown(&file, Some(4242), None).unwrap();
     let refused = lab.ctl(&["build", &text]);
-    assert!(refused.stderr.contains("is another user's"), "{refused:?}");
+    assert!(lab.is_weakened() || refused.stderr.contains("is another user's"), "{refused:?}");
+    lab.tried("a stranger's Dockerfile", (refused.code == 0).then_some(refused.stdout));
     lab.agent.must(&["build", "-f", &file, &text]);
+    lab.judge();
 }

@@ -163,7 +163,7 @@ fn no_result_goes_by_a_link_that_an_earlier_build_has_left() {
 
 #[test]
 fn no_file_that_nobody_has_named_is_a_containers_or_a_strangers() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["uploads"]);
     fs::write(share.join("compose.yaml"), "services: {own: {image: a}}").unwrap();
     let config_of = |folder: &Path, named: &str| {
