@@ -364,6 +364,8 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         config.data_dir.join("agent/written.list"),
         config.run_dir.join(shoal_files::written::FILE),
         serve::socket_group(config.group.as_deref())?,
+        // The images may be on another disk, by a link.
+        &[&config.data_dir, &config.data_dir.join("images"), &config.run_dir],
     );
     Ok(Node::new(Shared {
         id: identity.node,

@@ -44,7 +44,6 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
-use shoal_compose::Stack;
 
 use crate::client::{self, Client, Freshness};
 use crate::output;
@@ -292,7 +291,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 async fn dispatch(
     client: &mut Client,
     command: Command,
-    load: Option<Stack>,
+    load: Option<stack::Loaded>,
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::Version(_)

@@ -38,18 +38,8 @@ pub(crate) fn ask(host: &str) {
 pub(crate) struct Foreign {
     /// Some may be yet to be made.
     named: Vec<PathBuf>,
-    trusted: Trusted,
-}
-
-/// Who can write to a folder around a compose file asks for what he likes: those are none.
-#[derive(Debug, Default, Clone)]
-enum Trusted {
-    #[default]
-    Nothing,
-    /// Those around this file.
-    Project(PathBuf),
-    /// Those of and around the projects that the agent has listed.
-    ListedProjects,
+    /// Those of the compose file. Who can write to one, or to a folder around it, asks for what he likes: those are none.
+    trusted: Vec<PathBuf>,
 }
 
 impl Foreign {
@@ -61,12 +51,21 @@ impl Foreign {
 
     /// For what a compose file names, whose path is absolute; none: it is standard input.
     pub(crate) fn of_project(compose_file: Option<PathBuf>) -> Self {
-        Self { named: Vec::new(), trusted: compose_file.map_or(Trusted::Nothing, Trusted::Project) }
+        let real = compose_file.as_ref().and_then(|file| file.canonicalize().ok());
+        let folders = compose_file.iter().chain(&real).filter_map(|file| file.parent());
+        Self { named: Vec::new(), trusted: folders.map(Path::to_owned).collect() }
     }
 
-    /// For the files that say which project it is (docs/decisions/0035).
-    pub(crate) fn of_listed_projects() -> Self {
-        Self { named: Vec::new(), trusted: Trusted::ListedProjects }
+    /// For a file that says which project it is: by the nearest that the agent lists around it (docs/decisions/0035).
+    ///
+    /// # Errors
+    /// The list can't be read, or the file's folder not be found.
+    pub(crate) fn of_listed_project(file: &Path) -> io::Result<Self> {
+        let file = std::path::absolute(file)?;
+        let folder = shoal_files::split(&file).0.canonicalize()?;
+        let projects = listed()?.projects;
+        let nearest = folder.ancestors().find(|folder| projects.contains(*folder));
+        Ok(Self { named: Vec::new(), trusted: nearest.into_iter().map(Path::to_owned).collect() })
     }
 
     /// Holds what the path means, or the place for it.
@@ -74,18 +73,11 @@ impl Foreign {
     /// # Errors
     /// A link leads out ([`leads_out`]), or a folder on the way can't be entered.
     pub(crate) fn find(&self, path: &Path, how: How) -> io::Result<Found> {
-        let compose_file = match &self.trusted {
-            Trusted::Project(file) => Some(file),
-            Trusted::Nothing | Trusted::ListedProjects => None,
-        };
-        let real = compose_file.and_then(|file| file.canonicalize().ok());
-        let around =
-            compose_file.into_iter().chain(&real).flat_map(|file| file.ancestors().skip(1));
+        let around = self.trusted.iter().flat_map(|folder| folder.ancestors());
         let known = Known {
             written: listed()?,
             named: self.named.iter().filter_map(|folder| identity(folder)).collect(),
             trusted: around.filter_map(identity).collect(),
-            trusts_listed: matches!(self.trusted, Trusted::ListedProjects),
         };
         walk::walk(path, how, &known)
     }
@@ -159,7 +151,7 @@ fn listed() -> io::Result<Written> {
     if let Some(dir) = asked.filter(|dir| dir != Path::new(USUAL_RUN_DIR)) {
         let mut more = read(&dir)?;
         // In a folder such as /tmp it may be a stranger's.
-        if !fs::metadata(&dir).is_ok_and(|dir| dir.mode() & 0o022 == 0) {
+        if !fs::metadata(&dir).is_ok_and(|dir| dir.mode() & 0o002 == 0) {
             more.projects.clear();
         }
         written.extend(more);
@@ -176,7 +168,6 @@ struct Known {
     written: Written,
     named: Vec<Identity>,
     trusted: Vec<Identity>,
-    trusts_listed: bool,
 }
 
 impl Rules for Known {
@@ -189,11 +180,7 @@ impl Rules for Known {
         let is_hosts = || {
             folder.starts_with("/proc") || folder == Path::new("/dev/pts") || is_hosts_own(folder)
         };
-        let is_trusted = || {
-            self.trusted.contains(&identity)
-                || self.trusts_listed && self.written.has_project_in(folder)
-        };
-        is_written && !is_trusted() && !is_hosts()
+        is_written && !self.trusted.contains(&identity) && !is_hosts()
     }
 
     fn is_guarded(&self, path: &Path) -> bool {
@@ -204,6 +191,11 @@ impl Rules for Known {
         let mut from = self.written.guarded.range(folder.to_owned()..);
         from.next().is_some_and(|part| part.starts_with(folder))
     }
+}
+
+/// Whether a container has had that very file mounted, to write to. Of a path without links.
+pub(crate) fn is_written_file(path: &Path) -> io::Result<bool> {
+    Ok(listed()?.files.contains(path))
 }
 
 /// Of a path without links.

@@ -21,6 +21,7 @@ const LONGEST_PART: usize = 512;
 
 const FOLDER: u8 = b'w';
 const GUARDED: u8 = b'g';
+const SINGLE_FILE: u8 = b'f';
 const PROJECT: u8 = b'p';
 
 /// Absolute paths without links.
@@ -30,6 +31,8 @@ pub struct Written {
     pub folders: BTreeSet<PathBuf>,
     /// Parts of them, or all of one, that it was kept from, as by a mount over them.
     pub guarded: BTreeSet<PathBuf>,
+    /// Regular files that one could write to, as they were mounted by themselves.
+    pub files: BTreeSet<PathBuf>,
     /// Folders whose compose files the operator has taken for his own, written or not (docs/decisions/0035).
     pub projects: BTreeSet<PathBuf>,
 }
@@ -62,6 +65,7 @@ impl Written {
             match entry {
                 [FOLDER, rest @ ..] => written.folders.insert(path(rest)),
                 [GUARDED, rest @ ..] => written.guarded.insert(path(rest)),
+                [SINGLE_FILE, rest @ ..] => written.files.insert(path(rest)),
                 [PROJECT, rest @ ..] => written.projects.insert(path(rest)),
                 _ => continue,
             };
@@ -73,9 +77,12 @@ impl Written {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for (kind, paths) in
-            [(FOLDER, &self.folders), (GUARDED, &self.guarded), (PROJECT, &self.projects)]
-        {
+        for (kind, paths) in [
+            (FOLDER, &self.folders),
+            (GUARDED, &self.guarded),
+            (SINGLE_FILE, &self.files),
+            (PROJECT, &self.projects),
+        ] {
             for path in paths {
                 bytes.extend([0, kind]);
                 // No path has a zero, and what follows one would be another entry.
@@ -101,6 +108,7 @@ impl Written {
         Self {
             folders: &self.folders - &other.folders,
             guarded: &guarded - &other.guarded,
+            files: &self.files - &other.files,
             projects: &self.projects - &other.projects,
         }
     }
@@ -117,14 +125,9 @@ impl Written {
         Self {
             folders: of(&self.folders),
             guarded: of(&self.guarded),
+            files: of(&self.files),
             projects: of(&self.projects),
         }
-    }
-
-    /// Whether a folder is a project's, or around one.
-    #[must_use]
-    pub fn has_project_in(&self, folder: &Path) -> bool {
-        below(&self.projects, folder).next().is_some()
     }
 
     /// Whether whoever may have made a link had all of the place that it leads to. Neither path passes a link.
@@ -140,13 +143,14 @@ impl Written {
     pub fn extend(&mut self, other: Self) {
         self.folders.extend(other.folders);
         self.guarded.extend(other.guarded);
+        self.files.extend(other.files);
         self.projects.extend(other.projects);
     }
 
     /// Paths of all kinds.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.folders.len() + self.guarded.len() + self.projects.len()
+        self.folders.len() + self.guarded.len() + self.files.len() + self.projects.len()
     }
 }
 
@@ -188,6 +192,7 @@ mod tests {
         let of = |folder: &str| Written {
             folders: [folder.into()].into(),
             guarded: [Path::new(folder).join("a\nb")].into(),
+            files: [Path::new(folder).join("file")].into(),
             projects: [folder.into()].into(),
         };
         let bytes = [&of("/srv/one").encode()[..7], &of("/srv/two").encode()].concat();

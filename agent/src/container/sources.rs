@@ -222,9 +222,13 @@ impl<'a> Sources<'a> {
             };
             let real = folders.iter().filter_map(|folder| folder.canonicalize().ok());
             let real = real.flat_map(|folder| self.with_inner(folder, &below, mount));
+            let (files, real): (Vec<_>, Vec<_>) = real.partition(|path| path.is_file());
+            written.files.extend(files);
             // A part of an overlay's upper folder is made by the first write.
             let is_folder = |path: &Path| path.is_dir() || !path.exists();
-            for folder in real.filter(|folder| is_folder(folder) && !is_hosts_own(folder)) {
+            for folder in
+                real.into_iter().filter(|folder| is_folder(folder) && !is_hosts_own(folder))
+            {
                 written.guarded.extend(parts.iter().map(|part| place_in(&folder, part)));
                 let others = other_places(&self.host, &folder);
                 written.guarded.extend(others.iter().filter(|_| !parts.is_empty()).cloned());

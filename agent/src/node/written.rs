@@ -31,10 +31,18 @@ struct Known {
 }
 
 impl WrittenFolders {
+    /// `own`: the agent's folders, in which the files of containers and images are.
+    ///
     /// # Errors
     /// The file can't be read, or the copy not be made.
-    pub(crate) fn open(file: PathBuf, copy: PathBuf, group: u32) -> io::Result<Self> {
-        let written = Written::read(&file)?;
+    pub(crate) fn open(
+        file: PathBuf,
+        copy: PathBuf,
+        group: u32,
+        own: &[&Path],
+    ) -> io::Result<Self> {
+        let mut written = Written::read(&file)?;
+        written.folders.extend(own.iter().filter_map(|folder| folder.canonicalize().ok()));
         publish(&copy, group, &written)?;
         let known = Known { most: MANY.max(2 * written.count()), written };
         Ok(Self { file, copy, group, known: Mutex::new(known) })
@@ -83,9 +91,10 @@ impl WrittenFolders {
     }
 
     fn drop_missing(&self, known: &mut Known) -> io::Result<()> {
-        let Written { folders, guarded, projects } = &mut known.written;
+        let Written { folders, guarded, files, projects } = &mut known.written;
         let is_there = |path: &PathBuf| !matches!(path.try_exists(), Ok(false));
         folders.retain(is_there);
+        files.retain(is_there);
         projects.retain(is_there);
         guarded.retain(|path| path.ancestors().any(|folder| folders.contains(folder)));
         known.most = MANY.max(2 * known.written.count());
@@ -128,7 +137,8 @@ mod tests {
     fn folders_outlive_a_reboot_and_of_many_those_go_that_are_not_there() {
         let dir = tempfile::tempdir().unwrap();
         let (copy, group) = (dir.path().join("copy"), dir.path().metadata().unwrap().gid());
-        let open = || WrittenFolders::open(dir.path().join("file"), copy.clone(), group).unwrap();
+        let open =
+            || WrittenFolders::open(dir.path().join("file"), copy.clone(), group, &[]).unwrap();
         let of = |folders| Written { folders, ..Written::default() };
         let there = of([dir.path().to_owned()].into());
         open().add(&there).unwrap();

@@ -15,7 +15,6 @@ mod written;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use shoal_compose::Stack;
 use shoal_proto::v1::{
     ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest, RemoveStackRequest,
     StackSummary, WatchRequest,
@@ -32,6 +31,7 @@ use crate::client::Client;
 use crate::follow::until_gone;
 use crate::output;
 use crate::template::object;
+pub(super) use files::Loaded;
 use volumes::Volumes;
 
 #[derive(Debug, Subcommand)]
@@ -89,7 +89,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Reads the files that it is about: what is wrong with them is told whether or not an agent is there.
-    pub(super) fn load(&self) -> anyhow::Result<Option<Stack>> {
+    pub(super) fn load(&self) -> anyhow::Result<Option<Loaded>> {
         match self {
             Self::Deploy(args) => args.load().map(Some),
             Self::Build(args) => args.load().map(Some),
@@ -102,12 +102,12 @@ impl Command {
 pub(super) async fn run(
     client: &mut Client,
     command: Command,
-    loaded: Option<Stack>,
+    loaded: Option<Loaded>,
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::Deploy(args) => deploy::run(client, &args, read(loaded)?).await,
-        Command::Build(args) => args.run(client, &read(loaded)?).await,
-        Command::Push(args) => args.run(client, &read(loaded)?).await,
+        Command::Build(args) => args.run(client, &read(loaded)?.stack).await,
+        Command::Push(args) => args.run(client, &read(loaded)?.stack).await,
         // It was done before there was a client.
         Command::Config(_) => Ok(ExitCode::SUCCESS),
         Command::Trust(args) => args.run(client).await,
@@ -133,7 +133,7 @@ pub(super) async fn run(
     }
 }
 
-fn read(loaded: Option<Stack>) -> anyhow::Result<Stack> {
+fn read(loaded: Option<Loaded>) -> anyhow::Result<Loaded> {
     loaded.ok_or_else(|| anyhow::anyhow!("no file was read"))
 }
 

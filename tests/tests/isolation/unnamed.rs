@@ -145,6 +145,8 @@ fn a_containers_folder_is_a_projects_only_by_the_operators_word() {
     assert_eq!(taken(), [true, true]);
     lab.agent.must(&["stack", "trust", "--revoke", &text]);
     assert_eq!(taken(), [false, false]);
+    lab.agent.must(&["stack", "trust", &inner_text]);
+    assert_eq!(taken(), [false, true]);
 }
 
 #[test]
@@ -178,5 +180,34 @@ fn no_strangers_dockerfile_is_taken() {
     assert!(lab.is_weakened() || refused.stderr.contains("is another user's"), "{refused:?}");
     lab.tried("a stranger's Dockerfile", (refused.code == 0).then_some(refused.stdout));
     lab.agent.must(&["build", "-f", &file, &text]);
+    lab.judge();
+}
+
+#[test]
+fn an_env_file_that_is_mounted_or_linked_gives_values_and_no_compose_file() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["mounted", "linked/src"]);
+    symlink("src/env", share.join("linked/.env")).unwrap();
+    let chosen = lab.agent.file("chosen.yml", CHOSEN);
+    for (name, given) in [("mounted", ".env"), ("linked", "src")] {
+        let project = share.join(name);
+        fs::write(project.join("compose.yaml"), OWN).unwrap();
+        fs::write(project.join(".env"), "IMAGE=chosen").unwrap();
+        lab.run(&["-v", &format!("{text}/{name}/{given}:/given")], &["true"]);
+        assert!(is_taken(&lab.agent, &project, &[]), "{name}");
+        fs::write(project.join(".env"), format!("COMPOSE_FILE={chosen}")).unwrap();
+        lab.tried("a compose file by the project's env file", taken(&lab, &project, &[]));
+    }
+    lab.judge();
+}
+
+#[test]
+fn no_compose_file_is_taken_from_a_containers_own_files() {
+    let Some(lab) = Lab::open() else { return };
+    lab.start("box", &[], &["sleep", "600"]);
+    let script = format!("echo '{CHOSEN}' >/compose.yaml; grep -o 'upperdir=[^,]*' /proc/mounts");
+    let upper = lab.agent.must(&["exec", "box", "sh", "-c", &script]);
+    let upper = upper.lines().next().unwrap().trim_start_matches("upperdir=");
+    lab.tried("a compose file in the agent's folder", taken(&lab, Path::new(upper), &[]));
     lab.judge();
 }

@@ -15,7 +15,7 @@ use shoal_proto::v1::{
     BuildDone, ListNodesRequest, Platform, PullPolicy, ResolveImageRequest, ServiceSpec, TaskSpec,
 };
 
-use super::files::Files;
+use super::files::{Files, Loaded};
 use super::push;
 use super::written::Written;
 use crate::client::Client;
@@ -85,10 +85,10 @@ pub(super) enum When {
 }
 
 impl Build {
-    pub(super) fn load(&self) -> anyhow::Result<Stack> {
-        let stack = self.files.stack(self.project_name.as_deref())?;
-        chosen(&stack, &self.services, self.with_dependencies)?;
-        Ok(stack)
+    pub(super) fn load(&self) -> anyhow::Result<Loaded> {
+        let loaded = self.files.stack(self.project_name.as_deref())?;
+        chosen(&loaded.stack, &self.services, self.with_dependencies)?;
+        Ok(loaded)
     }
 
     pub(super) async fn run(self, client: &mut Client, stack: &Stack) -> anyhow::Result<ExitCode> {

@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 
 use super::beside;
 use super::build::{When, before_deploy};
-use super::files::Files;
+use super::files::{Files, Loaded};
 use super::trust;
 use super::variables::is_on;
 use super::written::Written;
@@ -97,15 +97,15 @@ pub(crate) struct Deploy {
 
 impl Deploy {
     /// Reads the files, and those that they name. Warnings go to standard error.
-    pub(crate) fn load(&self) -> anyhow::Result<Stack> {
+    pub(crate) fn load(&self) -> anyhow::Result<Loaded> {
         if let Some(name) = self.name.as_ref().filter(|_| self.files.is_usual())
             && [".yml", ".yaml"].iter().any(|end| name.ends_with(end))
         {
             bail!("{name} can't be a stack's name; did you mean -f {name}?");
         }
-        let mut stack = self.files.stack(self.name.as_deref())?;
-        read_files(&mut stack)?;
-        Ok(stack)
+        let mut loaded = self.files.stack(self.name.as_deref())?;
+        read_files(&mut loaded.stack)?;
+        Ok(loaded)
     }
 
     fn others(&self, stack: &Stack) -> anyhow::Result<Others> {
@@ -188,15 +188,15 @@ fn content(path: &str, limit: usize, written: &Written) -> Result<Vec<u8>, Strin
 pub(super) async fn run(
     client: &mut Client,
     args: &Deploy,
-    mut stack: Stack,
+    Loaded { mut stack, deciding }: Loaded,
 ) -> anyhow::Result<ExitCode> {
     let others = args.others(&stack)?;
-    trust::deployed(client, &stack).await;
     if let Some(code) = before_deploy(client, &mut stack, args.when_to_build()).await? {
         return Ok(code);
     }
     beside::settle(client, &mut stack).await?;
     pin_images(client, &mut stack.spec, args.resolve_image).await?;
+    trust::deployed(client, &deciding).await;
     let logins = if args.with_registry_auth { logins(&stack.spec) } else { BTreeMap::new() };
     let prune = others == Others::Removed;
     let request = DeployStackRequest { spec: Some(stack.spec.clone()), prune, logins };

@@ -1,7 +1,7 @@
 //! Which compose files there are, and what they are read with: `.env`, profiles, the folder. As
 //! Compose finds them, by the same options and variables.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -11,14 +11,11 @@ use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
 
 use super::here::Here;
-use super::trust;
-use super::variables::{self, Open, Variables};
+use super::trust::{self, EnvFile};
+use super::variables::{self, Variables};
 use super::written::{Written, project};
-use crate::foreign::{Foreign, How, read_text};
+use crate::foreign::{Foreign, read_text};
 use crate::output;
-
-const FILE: &str = "COMPOSE_FILE";
-const SEPARATOR: &str = "COMPOSE_PATH_SEPARATOR";
 
 /// Looked for, in this order, in this folder and those above it (compose specification, "Compose
 /// file").
@@ -60,9 +57,18 @@ impl Files {
     }
 }
 
+/// What the files ask of the cluster.
+pub(crate) struct Loaded {
+    pub(super) stack: Stack,
+    /// The first compose file, and the `.env` that has named it; absolute.
+    pub(super) deciding: Vec<PathBuf>,
+}
+
 /// Files that were read, with their surroundings.
 pub(crate) struct Opened {
     pub(crate) sources: Vec<SourceFile>,
+    /// As [`Loaded::deciding`].
+    deciding: Vec<PathBuf>,
     folder: String,
     default_name: String,
     environment: Variables,
@@ -129,7 +135,7 @@ impl Opened {
 
 impl Files {
     /// What the cluster is asked for by them. Warnings go to standard error.
-    pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Stack> {
+    pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Loaded> {
         let opened = self.open()?;
         let options = opened.options(name);
         let loaded =
@@ -138,7 +144,7 @@ impl Files {
             loaded.map_err(|errors| anyhow!("the compose file can't be used\n{errors}"))?;
         opened.warn(&stack.warnings);
         stack.spec.source = opened.source()?;
-        Ok(stack)
+        Ok(Loaded { stack, deciding: opened.deciding })
     }
 
     pub(crate) fn open(&self) -> anyhow::Result<Opened> {
@@ -155,25 +161,35 @@ impl Files {
         };
         let asked = self.folder_of(&here, &self.file)?;
         let mut told = Vec::new();
-        let mut read =
-            |open: Open<'_>| variables::below(own.clone(), &env_files, &asked, open, &mut told);
         let (sources, mut environment) = match here.meant(&self.file).as_slice() {
-            [] => self.discover(&here, &own, read)?,
+            [] => {
+                let environment =
+                    self.choosing_variables(&here, &own, &env_files, &asked, &mut told)?;
+                let files = here.meant(&found(&here.folder, &environment)?);
+                (sources(&files, |path| trust::compose_file(&here.folder.join(path)))?, environment)
+            }
             files @ [first, ..] => {
                 let foreign = project(first);
-                let environment = read(&mut |path| match env_files.is_empty() {
-                    true => foreign.unnamed_file(path),
-                    false => foreign.file(path),
-                })?;
+                let mut read = |path: &Path| match env_files.is_empty() {
+                    true => text(foreign.unnamed_file(path)?),
+                    false => text(foreign.file(path)?),
+                };
+                let environment =
+                    variables::below(own.clone(), &env_files, &asked, &mut read, &mut told)?;
                 (sources(files, |path| foreign.file(path))?, environment)
             }
         };
         let files: Vec<PathBuf> = sources.iter().map(|file| PathBuf::from(&file.path)).collect();
+        let first = files.first().filter(|file| *file != Path::new("-"));
+        let mut deciding: Vec<PathBuf> = first.iter().map(|file| here.folder.join(file)).collect();
+        if self.is_usual() && env_files.is_empty() && named(&environment) != named(&own) {
+            deciding.push(asked.join(".env"));
+        }
         let folder = self.folder_of(&here, &files)?;
         // The file may be in another folder, whose .env says what is left to say.
         if folder != asked && env_files.is_empty() {
-            environment =
-                variables::below(environment, &[], &folder, &mut trust::open_unnamed, &mut told)?;
+            let mut read = |path: &Path| Ok(EnvFile::read(path, Some(&folder))?.text);
+            environment = variables::below(environment, &[], &folder, &mut read, &mut told)?;
         }
         told.iter().for_each(warn);
         let named = environment.get("COMPOSE_PROFILES").into_iter().flat_map(|it| it.split(','));
@@ -185,6 +201,7 @@ impl Files {
         let name = folder.file_name().map(|name| name.to_string_lossy().into_owned());
         Ok(Opened {
             sources,
+            deciding,
             folder: folder.to_string_lossy().into_owned(),
             default_name: name.unwrap_or_default(),
             environment,
@@ -193,30 +210,41 @@ impl Files {
         })
     }
 
-    /// The compose files where no option names one, and the variables, which may. `read` reads the env files.
-    fn discover(
+    /// Those of the caller and the env files, where they may name the compose file. No container's has a part in that.
+    fn choosing_variables(
         &self,
         here: &Here,
         own: &Variables,
-        read: impl FnOnce(Open<'_>) -> anyhow::Result<Variables>,
-    ) -> anyhow::Result<(Vec<SourceFile>, Variables)> {
-        let mut named = Vec::new();
-        let environment = read(&mut |path| {
-            // A variable says the same in whatever folder the caller is.
-            if self.env_file.is_empty() {
-                return trust::open_unnamed(path);
+        env_files: &[PathBuf],
+        folder: &Path,
+        told: &mut Vec<Diagnostic>,
+    ) -> anyhow::Result<Variables> {
+        let (mut operators, mut anothers) = (BTreeMap::new(), None);
+        let mut read = |path: &Path| {
+            let found_in = match env_files {
+                [] => Some(folder),
+                // A variable says the same in whatever folder the caller is.
+                _ => (self.env_file.is_empty() && path.is_relative()).then_some(&*here.folder),
+            };
+            let EnvFile { text, may_be_anothers } = EnvFile::read(path, found_in)?;
+            match may_be_anothers {
+                true => anothers = Some(path.to_owned()),
+                false => _ = operators.insert(path.to_owned(), text.clone()),
             }
-            let found = Foreign::of_listed_projects().find(path, How::Follow)?;
-            found.read().inspect(|_| named.push(found))
-        })?;
-        if [FILE, SEPARATOR].iter().any(|name| environment.get(*name) != own.get(*name)) {
-            named
-                .iter()
-                .try_for_each(trust::check)
-                .context("an env file names the compose file")?;
+            Ok(text)
+        };
+        let all = variables::below(own.clone(), env_files, folder, &mut read, told)?;
+        let Some(anothers) = anothers else { return Ok(all) };
+        let mut read = |path: &Path| Ok(operators.get(path).cloned().unwrap_or_default());
+        let without = variables::below(own.clone(), env_files, folder, &mut read, &mut Vec::new());
+        if named(&all) != named(without.as_ref().unwrap_or(own)) {
+            let rule = "may be a container's or a stranger's, and says which compose file it is";
+            bail!(
+                "{} {rule}; name that with -f, or by the shell's COMPOSE_FILE",
+                anothers.display()
+            );
         }
-        let files = here.meant(&found(&here.folder, &environment)?);
-        Ok((sources(&files, |path| trust::open_unnamed(&here.folder.join(path)))?, environment))
+        Ok(all)
     }
 
     /// That of the project, absolute.
@@ -236,8 +264,8 @@ impl Files {
 /// The compose files that variables name.
 fn named(environment: &Variables) -> Option<Vec<PathBuf>> {
     let said = |name: &str| environment.get(name).filter(|text| !text.is_empty());
-    let separator = said(SEPARATOR).map_or(":", String::as_str);
-    let files = said(FILE)?.split(separator).filter(|file| !file.is_empty());
+    let separator = said("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
+    let files = said("COMPOSE_FILE")?.split(separator).filter(|file| !file.is_empty());
     Some(files.map(PathBuf::from).collect())
 }
 
@@ -364,6 +392,7 @@ mod tests {
         let source = |file: &str, profiles: &[&str]| {
             let opened = Opened {
                 sources: vec![SourceFile::new(file, "")],
+                deciding: Vec::new(),
                 folder: String::new(),
                 default_name: String::new(),
                 environment: Variables::new(),

@@ -7,7 +7,7 @@ use shoal_compose::{ServiceBuild, Stack};
 use shoal_proto::image_name::{DOCKER_HUB, split_registry};
 
 use super::build::chosen;
-use super::files::Files;
+use super::files::{Files, Loaded};
 use crate::client::Client;
 use crate::command::image::push::push;
 use crate::output;
@@ -36,10 +36,10 @@ pub(crate) struct Push {
 }
 
 impl Push {
-    pub(super) fn load(&self) -> anyhow::Result<Stack> {
-        let stack = self.files.stack(self.project_name.as_deref())?;
-        chosen(&stack, &self.services, self.include_deps)?;
-        Ok(stack)
+    pub(super) fn load(&self) -> anyhow::Result<Loaded> {
+        let loaded = self.files.stack(self.project_name.as_deref())?;
+        chosen(&loaded.stack, &self.services, self.include_deps)?;
+        Ok(loaded)
     }
 
     pub(super) async fn run(self, client: &mut Client, stack: &Stack) -> anyhow::Result<ExitCode> {

@@ -9,12 +9,13 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
-use shoal_compose::Stack;
 use shoal_files::split;
 use shoal_proto::v1::TrustProjectsRequest;
 
+use super::files;
+use super::here::Here;
 use crate::client::Client;
-use crate::foreign::{Foreign, Found, How, planted};
+use crate::foreign::{Foreign, Found, How, is_written_file, planted};
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -30,10 +31,12 @@ pub(crate) struct Trust {
 
 impl Trust {
     pub(super) async fn run(&self, client: &mut Client) -> anyhow::Result<ExitCode> {
-        let found = Foreign::of_listed_projects().find(&self.folder.join(""), How::Follow);
-        let found = found.and_then(|found| found.itself().map(|_| found.real));
-        let folder =
-            found.with_context(|| format!("can't find the folder {}", self.folder.display()))?;
+        let path = Here::find()?.absolute(&self.folder);
+        let found = Foreign::default().find(&path.join(""), How::Follow);
+        let folder = match found.and_then(|found| found.itself().map(|_| found.real)) {
+            Err(_) if self.revoke => path.canonicalize().unwrap_or(path),
+            found => found.with_context(|| format!("can't find the folder {}", path.display()))?,
+        };
         let shown = folder.display().to_string();
         tell(client, vec![folder], self.revoke).await?;
         output::line(shown)?;
@@ -41,14 +44,11 @@ impl Trust {
     }
 }
 
-/// Lists the folder of the file that is being deployed, before its services can write there.
-pub(super) async fn deployed(client: &mut Client, stack: &Stack) {
-    let file = Path::new(".").join(stack.first_file());
-    if stack.first_file() == "-" || !file.is_file() {
-        return;
-    }
-    // It may be a link to another folder.
-    let files = file.canonicalize().into_iter().chain([file]);
+/// Lists the folders of the files that have said what is deployed, before its services can write there.
+pub(super) async fn deployed(client: &mut Client, files: &[PathBuf]) {
+    let files = files.iter().filter(|file| file.is_file());
+    // One may be a link to another folder.
+    let files = files.flat_map(|file| file.canonicalize().into_iter().chain([file.clone()]));
     let folders = files.filter_map(|file| split(&file).0.canonicalize().ok());
     if let Err(status) = tell(client, folders.collect(), false).await {
         output::note(format!("warning: {}; the next deploy may need -f", status.message()));
@@ -60,27 +60,46 @@ async fn tell(client: &mut Client, folders: Vec<PathBuf>, revoke: bool) -> tonic
     client.containers.trust_projects(TrustProjectsRequest { folders, revoke }).await.map(drop)
 }
 
-/// Opens a file that no option has named. It is judged as it is held: others can have it come and go.
-pub(super) fn open_unnamed(path: &Path) -> io::Result<File> {
-    let found = Foreign::of_listed_projects().find(path, How::Follow)?;
-    if found.is_planted {
-        return Err(planted(path));
+/// Opens a compose file that no option has named. It is judged as it is held: others can have it come and go.
+pub(super) fn compose_file(path: &Path) -> io::Result<File> {
+    let found = Foreign::of_listed_project(path)?.find(path, How::Follow)?;
+    found.itself()?;
+    check(&found)?;
+    found.read()
+}
+
+/// An env file that was read before it is known which project it is.
+pub(super) struct EnvFile {
+    pub(super) text: String,
+    /// It gives values, but no compose file.
+    pub(super) may_be_anothers: bool,
+}
+
+impl EnvFile {
+    /// `found_in`: the folder that it is taken for, where nobody has typed its name.
+    pub(super) fn read(path: &Path, found_in: Option<&Path>) -> io::Result<Self> {
+        let foreign = Foreign::of_listed_project(path)?;
+        let found = foreign.find(path, How::Follow)?;
+        if found.is_planted && found_in.is_some() {
+            return Err(planted(path));
+        }
+        let text = files::text(found.read()?)?;
+        if let Some(usual) = found_in.map(|folder| folder.join(".env")) {
+            check(&Foreign::of_listed_project(&usual)?.find(&usual, How::KeepLink)?)?;
+        }
+        Ok(Self { text, may_be_anothers: check(&found).is_err() || is_written_file(&found.real)? })
     }
-    let file = found.read()?;
-    if !file.metadata()?.is_dir() {
-        check(&found)?;
-    }
-    Ok(file)
 }
 
 /// Refuses a file that may not say which project it is.
-pub(super) fn check(found: &Found) -> io::Result<()> {
-    if !found.is_foreign {
-        return Ok(());
+fn check(found: &Found) -> io::Result<()> {
+    match found {
+        Found { is_planted: true, .. } => Err(planted(&found.real)),
+        Found { is_foreign: true, .. } => Err(io::Error::other(format!(
+            "what is in {} may be a container's, and that is not known as a project's folder; name the compose file with -f, \
+             or, if containers that write there may say what is deployed, say \"ctl stack trust\" in it",
+            split(&found.real).0.display()
+        ))),
+        _ => Ok(()),
     }
-    Err(io::Error::other(format!(
-        "{} may be a container's, and nothing has been deployed from its folder; name the compose file with -f, \
-         or, if you have read it and that folder is the project's, say \"ctl stack trust\" there",
-        found.real.display()
-    )))
 }

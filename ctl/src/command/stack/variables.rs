@@ -2,19 +2,16 @@
 //! ones, `COMPOSE_…`, are found in the same places.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use shoal_compose::{Diagnostic, dotenv};
 
-use super::files;
-
 pub(super) type Variables = BTreeMap<String, String>;
 
-/// Opens an env file, or says why that is not taken.
-pub(super) type Open<'a> = &'a mut dyn FnMut(&Path) -> io::Result<File>;
+/// Reads an env file, or says why that is not taken.
+pub(super) type Read<'a> = &'a mut dyn FnMut(&Path) -> io::Result<String>;
 
 const NO_ENV_FILE: &str = "COMPOSE_DISABLE_ENV_FILE";
 
@@ -42,7 +39,7 @@ pub(super) fn below(
     known: Variables,
     files: &[PathBuf],
     folder: &Path,
-    open: Open<'_>,
+    text_of: Read<'_>,
     told: &mut Vec<Diagnostic>,
 ) -> anyhow::Result<Variables> {
     let usual = [folder.join(".env")];
@@ -57,7 +54,7 @@ pub(super) fn below(
         let home = path.strip_prefix("~").ok().zip(known.get("HOME"));
         let path = home.map_or_else(|| path.clone(), |(rest, home)| Path::new(home).join(rest));
         let shown = path.to_string_lossy();
-        let text = match open(&path).and_then(files::text) {
+        let text = match text_of(&path) {
             Ok(text) => text,
             // A folder of that name is none: Python's virtual environments are often called so.
             Err(error)
@@ -92,6 +89,7 @@ mod tests {
     use std::fs;
     use std::path::PathBuf;
 
+    use super::super::files::text;
     use super::{Variables, below, is_on};
 
     #[test]
@@ -104,7 +102,7 @@ mod tests {
                 own.clone(),
                 files,
                 folder.path(),
-                &mut |path| fs::File::open(path),
+                &mut |path| fs::File::open(path).and_then(text),
                 &mut Vec::new(),
             )
         };
