@@ -366,6 +366,7 @@ fn forget_all_of(ended: &BTreeSet<IpAddr>) -> io::Result<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::desired::Protocol;
 
     fn set(addresses: &[u8]) -> BTreeSet<IpAddr> {
         addresses.iter().map(|last| Ipv4Addr::new(10, 0, 0, *last).into()).collect()
@@ -461,6 +462,28 @@ mod tests {
         }
         let alone = Places { marks: BTreeSet::new(), ..state.places.clone() };
         assert_eq!(alone.lost_since(&state.places), Look::All);
+    }
+
+    /// Its port would be free then, for who has had it forgotten.
+    #[test]
+    fn no_flow_is_forgotten_for_a_port_of_another_protocol() {
+        let flow = Flow {
+            from: [10, 0, 0, 5].into(),
+            to: [9, 9, 9, 9].into(),
+            asked: [9, 9, 9, 9].into(),
+            ports: None,
+            left_by: Some((40_000, 40_000)),
+            is_udp: true,
+            is_answered: true,
+            is_led: false,
+            is_foreign: false,
+            mark: 0,
+        };
+        for (protocol, stays) in [(Protocol::Tcp, true), (Protocol::Udp, false)] {
+            let mut state = state();
+            state.places.published.insert((protocol, 40_000));
+            assert_eq!(state.keep(&flow), stays, "{protocol}");
+        }
     }
 
     #[test]

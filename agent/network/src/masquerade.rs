@@ -26,7 +26,7 @@ pub(crate) struct SourcePorts {
     /// WireGuard want it.
     pub(crate) own: BTreeSet<(IpAddr, u16)>,
     /// Published ports that connections may have left by before.
-    pub(crate) published: BTreeSet<u16>,
+    pub(crate) published: BTreeSet<(Protocol, u16)>,
 }
 
 impl Default for SourcePorts {
@@ -43,9 +43,11 @@ impl SourcePorts {
         reserved: &[RangeInclusive<u16>],
     ) -> Self {
         let ports = || desired.services.iter().flat_map(|service| &service.ports);
-        let published = ports().map(|port| port.published).filter(|port| EPHEMERAL.contains(port));
-        let published: BTreeSet<u16> = published.collect();
-        let served = published.iter().map(|port| *port..=*port).chain(reserved.iter().cloned());
+        let published = ports().filter(|port| EPHEMERAL.contains(&port.published));
+        let published: BTreeSet<_> =
+            published.map(|port| (port.protocol, port.published)).collect();
+        let served =
+            published.iter().map(|(_, port)| *port..=*port).chain(reserved.iter().cloned());
         let at_one: BTreeSet<u16> =
             ports().filter(|port| port.at().is_some()).map(|port| port.published).collect();
         let own = balanced.iter().filter_map(|one| match (one.front, &one.targets[..]) {

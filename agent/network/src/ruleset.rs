@@ -84,7 +84,8 @@ struct Part {
     place: &'static str,
 }
 
-const PARTS: [Part; 9] = [
+const PARTS: [Part; 10] = [
+    Part { name: "led", head: "set led", kind: "inet_proto . inet_service", place: "LED_PLACE" },
     Part {
         name: "targets",
         head: "set targets",
@@ -232,9 +233,20 @@ fn table(names: &Names, view: &View) -> Table {
     set(&mut text, "map gateway_of", "ADDRESS : ADDRESS; flags interval", &gateway_of);
     let strangers = closed(&mut text, &view.closed);
     text.push_str(CHAINS_PLACE);
-    let [targets, own_ports, vips, published, published_at, at_home, crowding, refused, refused_at] =
-        PARTS;
-    let places = [&own_ports, &vips, &published, &published_at, &crowding, &refused, &refused_at];
+    let [
+        led,
+        targets,
+        own_ports,
+        vips,
+        published,
+        published_at,
+        at_home,
+        crowding,
+        refused,
+        refused_at,
+    ] = PARTS;
+    let places =
+        [&led, &own_ports, &vips, &published, &published_at, &crowding, &refused, &refused_at];
     places.iter().for_each(|part| text.push_str(part.place));
     let mut homes = Vec::new();
     let mut chains = CHAINS.to_owned() + IDLE_PORTS + ARRIVING;
@@ -312,6 +324,7 @@ fn table(names: &Names, view: &View) -> Table {
     let targets =
         view.targets.iter().map(|(at, protocol, port)| format!("{at} . {protocol} . {port}"));
     let parts = [
+        view.led_ports().iter().map(|(protocol, port)| format!("{protocol} . {port}")).collect(),
         targets.collect(),
         own_ports,
         vips,

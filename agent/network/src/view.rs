@@ -264,6 +264,15 @@ impl View {
             targets,
         }
     }
+
+    /// The node's ports from which the rules lead on, at whatever address.
+    pub(crate) fn led_ports(&self) -> BTreeSet<(Protocol, u16)> {
+        let port = |one: &Balanced| match one.front {
+            Front::Port { protocol, published, .. } => Some((protocol, published)),
+            Front::Vip(_) => None,
+        };
+        self.balanced.iter().filter_map(port).collect()
+    }
 }
 
 /// Of all of a service's containers, also those that take no connections yet: other nodes may hear of that first.

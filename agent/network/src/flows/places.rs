@@ -32,7 +32,7 @@ pub(crate) struct Places {
     /// Those of them on nodes that the managers have not heard of.
     pub(super) silent: BTreeSet<IpAddr>,
     /// As [`SourcePorts::published`](crate::masquerade::SourcePorts::published).
-    pub(super) published: BTreeSet<u16>,
+    pub(super) published: BTreeSet<(Protocol, u16)>,
     /// As [`SourcePorts::own`](crate::masquerade::SourcePorts::own).
     pub(super) own_ports: BTreeSet<(IpAddr, u16)>,
     /// Where published UDP ports lead to, from whatever node.
@@ -168,9 +168,12 @@ impl Places {
         {
             return true;
         }
+        let protocols: &[Protocol] =
+            if flow.is_udp { &[Protocol::Udp] } else { &[Protocol::Tcp, Protocol::Sctp] };
+        let is_published = |protocol: &Protocol| self.published.contains(&(*protocol, left_by));
         match flow.is_udp && self.own_ports.contains(&(flow.from, own)) {
             true => left_by != own,
-            false => self.published.contains(&left_by) || !EPHEMERAL.contains(&left_by),
+            false => protocols.iter().any(is_published) || !EPHEMERAL.contains(&left_by),
         }
     }
 

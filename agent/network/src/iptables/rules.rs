@@ -65,6 +65,9 @@ impl Rules {
 /// A packet that has no socket has no owner either.
 const SENT_BY_A_PROGRAM: &str = "-m owner --uid-owner 0-4294967294";
 
+/// A segment that neither begins a connection nor refuses one.
+const NO_HANDSHAKE: &str = "-p tcp -m tcp --tcp-flags SYN,RST NONE";
+
 struct Writer<'a> {
     chains: &'a Chains,
     names: &'a Names,
@@ -147,6 +150,7 @@ impl Writer<'_> {
         // A broadcast would be led by no rule, and be passed on by the proxy as the node's own.
         let to_all = format!("-i {veths} -p udp -m addrtype ! --dst-type LOCAL -j DROP");
         self.add(Table::Filter, "INPUT", to_all);
+        self.not_led();
         if self.view.family == Family::V6 {
             // Router and neighbour solicitations and advertisements: IPv6 asks with multicast packets
             // from the containers' own addresses who has one (RFC 4861).
@@ -188,6 +192,25 @@ impl Writer<'_> {
             format!("! -s {subnet} -d {gateway} -j DROP")
         });
         self.questions();
+    }
+
+    /// What is invalid is not translated either, and would come to the proxy.
+    fn not_led(&mut self) {
+        let invalid =
+            format!("! -i lo -m conntrack --ctstate INVALID -j {}", self.chains.named("NOT-LED"));
+        self.add(Table::Filter, "INPUT", invalid);
+        self.add(
+            Table::Filter,
+            "NOT-LED",
+            "-p tcp -m tcp --tcp-flags SYN NONE -j RETURN".to_owned(),
+        );
+        for (protocol, port) in self.view.led_ports() {
+            self.add(
+                Table::Filter,
+                "NOT-LED",
+                format!("-p {protocol} -m {protocol} --dport {port} -j DROP"),
+            );
+        }
     }
 
     /// Names are answered whatever else the host lets in, and by nobody but the node.
@@ -307,6 +330,7 @@ impl Writer<'_> {
         let answer = "-m conntrack --ctstate DNAT --ctdir REPLY";
         let begins = format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN {answer} -j DROP");
         self.add(Table::Filter, "NETWORKS", begins);
+        self.handshake();
         let established = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
         self.add(Table::Filter, "NETWORKS", established.to_owned());
         // They have most of the connections that the host can keep in mind.
@@ -334,11 +358,33 @@ impl Writer<'_> {
         rules.iter().for_each(|rule| self.each(Table::Filter, "NETWORKS", rule));
         // A network's routes to other nodes are there before its rules.
         self.add(Table::Filter, "NETWORKS", format!("-o {device} -j DROP"));
-        // Only what is from containers is left. What has no ports would take all that its peer sends so to the node.
+        // Only what is from containers is left.
+        self.add(Table::Filter, "NETWORKS", "-m conntrack --ctstate INVALID -j DROP".to_owned());
+        let midway =
+            format!("{NO_HANDSHAKE} -m conntrack --ctstate NEW -j REJECT --reject-with tcp-reset");
+        self.add(Table::Filter, "NETWORKS", midway);
+        // What has no ports would take all that its peer sends so to the node.
         for protocol in ["tcp", "udp", "sctp", self.icmp()] {
             self.add(Table::Filter, "NETWORKS", format!("-p {protocol} -j ACCEPT"));
         }
         self.add(Table::Filter, "NETWORKS", "-j DROP".to_owned());
+    }
+
+    /// A connection that leaves carries nothing until its handshake is over: its server may take it for another's.
+    fn handshake(&mut self) {
+        let early = "-m conntrack --ctstate SNAT ! --ctstatus ASSURED";
+        let rule = format!("{NO_HANDSHAKE} {early} -j {}", self.chains.named("HANDSHAKE"));
+        self.add(Table::Filter, "NETWORKS", rule);
+        self.each(Table::Filter, "HANDSHAKE", |one| {
+            format!("-m conntrack --ctreplsrc {} -j RETURN", one.subnet)
+        });
+        let bare = "-p tcp -m tcp --tcp-flags FIN,PSH,URG NONE -m length --length 0:100";
+        self.add(
+            Table::Filter,
+            "HANDSHAKE",
+            format!("{bare} -m conntrack --ctdir REPLY -j RETURN"),
+        );
+        self.add(Table::Filter, "HANDSHAKE", "-j DROP".to_owned());
     }
 
     /// What another node may have let pass: what is of one network, what its own programs send, and what a published port

@@ -40,6 +40,11 @@ pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
 ///
 /// Answers pass every firewall, so nobody may choose whom he answers by a first packet that he has forged: none is from the node's
 /// own addresses, which IPv6 does not see to, and no answer begins a connection (RFC 9293, section 3.5: simultaneous open).
+///
+/// A server may have a connection with the node's address that is not tracked: the host's from before the rules, or that of a
+/// container which has gone. So one that leaves begins with a handshake, and carries nothing until that is over (`assured`). A bare
+/// acknowledgment comes in before, by which a client ends what is left of an old one (RFC 9293, section 3.5.1).
+/// What is invalid is not translated: it would leave under the container's address, or come to the proxy as a broadcast does.
 pub(super) const CHAINS: &str = r#"
   chain prerouting {
     type nat hook prerouting priority dstnat; policy accept;
@@ -69,6 +74,7 @@ pub(super) const CHAINS: &str = r#"
     STRANGE_ERRORS
     iifname "VETHS" TROUBLE ct state != { established, related } drop
     iifname "VETHS" meta l4proto udp fib daddr type != local drop
+    ct state invalid iifname != "lo" meta l4proto . th dport @led jump not_led
     NEIGHBOURS
     ct state new FAMILY saddr @crowding drop
     FAMILY daddr @gateways iifname "lo" goto idle_ports
@@ -76,6 +82,17 @@ pub(super) const CHAINS: &str = r#"
     WITHOUT_NAMES
     FAMILY saddr @internal goto from_internal
     goto idle_ports
+  }
+  chain not_led {
+    tcp flags & syn == 0 return
+    drop
+  }
+  chain handshake {
+    tcp flags & (syn | rst) != 0 return
+    FAMILY saddr @subnets FAMILY daddr @subnets return
+    ct direction original FAMILY saddr @subnets drop
+    tcp flags & (fin | psh | urg) == 0 meta length <= 100 return
+    ct direction reply FAMILY daddr @subnets drop
   }
   chain from_internal {
     ct state established,related accept
@@ -88,6 +105,7 @@ pub(super) const CHAINS: &str = r#"
     WRAPPED_BY_CONTAINERS
     WRAPPED_BY_OTHERS
     tcp flags & (syn | ack) == syn ct direction reply ct status dnat FAMILY saddr @subnets drop
+    ct status & (snat | assured) == snat meta l4proto tcp jump handshake
     ct state established accept
     STRANGE_ERRORS
     ct state related accept
@@ -104,6 +122,8 @@ pub(super) const CHAINS: &str = r#"
     FAMILY saddr . FAMILY daddr @same_network accept
     FAMILY daddr @subnets drop
     oifname "OVERLAY_DEVICE" drop
+    FAMILY saddr @subnets ct state invalid drop
+    FAMILY saddr @subnets ct state new tcp flags & (syn | rst) == 0 reject with tcp reset
     FAMILY saddr @subnets meta l4proto { tcp, udp, sctp, icmp, icmpv6 } accept
     FAMILY saddr @subnets drop
     STRANGERS

@@ -231,6 +231,7 @@ fn what_comes_and_goes_with_endpoints_changes_alone() {
          add rule ip shoal port_web_0 meta l4proto tcp dnat ip to numgen inc mod 1 map { 0 : 10.1.0.11 . 80 }\n\
          add chain ip shoal vip_web_0\n\
          add rule ip shoal vip_web_0 dnat ip to numgen inc mod 1 map { 0 : 10.1.0.11 }\n\
+         add element ip shoal led { tcp . 8080 }\n\
          add element ip shoal vips { 10.1.0.2 : goto vip_web_0 }\n\
          add element ip shoal published { tcp . 8080 : goto port_web_0 }\n"
     );
@@ -243,7 +244,8 @@ fn what_comes_and_goes_with_endpoints_changes_alone() {
     );
     assert_eq!(
         none.change_from(&first).unwrap(),
-        "delete element ip shoal vips { 10.1.0.2 : goto vip_web_0 }\n\
+        "delete element ip shoal led { tcp . 8080 }\n\
+         delete element ip shoal vips { 10.1.0.2 : goto vip_web_0 }\n\
          delete element ip shoal published { tcp . 8080 : goto port_web_0 }\n\
          flush chain ip shoal port_web_0\ndelete chain ip shoal port_web_0\n\
          flush chain ip shoal vip_web_0\ndelete chain ip shoal vip_web_0\n"

@@ -12,13 +12,14 @@ mod guarded;
 mod lab;
 mod published;
 mod shadowed;
+mod untracked;
 
 use std::fs;
 use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 30] = [
+const TESTS: [(&str, fn()); 32] = [
     ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
     (
         "balancing::services_lead_to_their_endpoints_alike",
@@ -49,6 +50,14 @@ const TESTS: [(&str, fn()); 30] = [
     (
         "shadowed::no_flow_of_a_published_port_outlives_either_end",
         shadowed::no_flow_of_a_published_port_outlives_either_end,
+    ),
+    (
+        "untracked::no_container_goes_on_with_a_connection_that_it_has_not_begun",
+        untracked::no_container_goes_on_with_a_connection_that_it_has_not_begun,
+    ),
+    (
+        "untracked::no_invalid_packet_comes_to_a_published_port_of_the_nodes",
+        untracked::no_invalid_packet_comes_to_a_published_port_of_the_nodes,
     ),
     (
         "forged::no_checksum_is_put_where_a_container_says",

@@ -10,15 +10,15 @@ use shoal_network::{Container, Desired, Endpoint, PortMode, Protocol, PublishedP
 
 use crate::lab::{self, FIREWALLS, attach, idle, neighbour, network, run_in, until};
 
-const SERVER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
-const THIEF: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
-const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+pub(crate) const SERVER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
+pub(crate) const THIEF: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
+pub(crate) const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 /// Codes of ICMP's "destination unreachable".
 const PORT_UNREACHABLE: u8 = 3;
 const FRAGMENTATION_NEEDED: u8 = 4;
 
 /// With UDP ports that lead to the same of the server's.
-fn publishing(ports: &[u16]) -> Desired {
+pub(crate) fn publishing(ports: &[u16]) -> Desired {
     let port = |port: &u16| PublishedPort {
         protocol: Protocol::Udp,
         target: *port,
@@ -51,7 +51,7 @@ fn socket(host: &Path, port: u16) -> UdpSocket {
     lab::on(host, move || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap())
 }
 
-fn raw(host: &Path, protocol: rustix::net::Protocol) -> UdpSocket {
+pub(crate) fn raw(host: &Path, protocol: rustix::net::Protocol) -> UdpSocket {
     let open = move || rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(protocol));
     lab::on(host, open).unwrap().into()
 }
