@@ -30,8 +30,8 @@ impl Identity {
             return Self::load(data_dir);
         }
         let identity = Self {
-            node: NodeId::from_bits(random_bits()?),
-            cluster: NodeId::from_bits(random_bits()?).to_string(),
+            node: NodeId::from_random(random_bits()?),
+            cluster: NodeId::from_random(random_bits()?).to_string(),
         };
         identity.save(data_dir)?;
         Ok(identity)

@@ -121,7 +121,7 @@ impl NodeCa {
             check_name(store, name)?;
             observed::check_name("the address", address)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            let id = NodeId::from_bits(context.bits());
+            let id = NodeId::from_random(context.bits());
             let mut spec = NodeSpec { name: name.clone(), ..NodeSpec::default() };
             spec.set_role(role);
             let number = match role {

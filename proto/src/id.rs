@@ -1,4 +1,4 @@
-//! Ids of cluster objects: 128 random bits, written as 25 characters of base 36 as in Swarm.
+//! Ids of cluster objects: 127 random bits, written as 25 characters of base 36 as in Swarm.
 
 use std::fmt;
 use std::str::FromStr;
@@ -47,7 +47,14 @@ macro_rules! ids {
         pub struct $name(u128);
 
         impl $name {
-            /// The id made of these random bits.
+            /// A new one. It begins with a digit, so that no beginning of it is a name such as `db`: a task that ends
+            /// again and again would come by that one, and get what is meant for a container which is not there.
+            #[must_use]
+            pub const fn from_random(bits: u128) -> Self {
+                Self(bits & (u128::MAX >> 1))
+            }
+
+            /// The id made of these bits.
             #[must_use]
             pub const fn from_bits(bits: u128) -> Self {
                 Self(bits)
@@ -111,6 +118,11 @@ mod tests {
             assert_eq!(text.len(), ID_LENGTH);
             assert_eq!(text.parse(), Ok(id));
         }
+    }
+
+    #[test]
+    fn no_new_id_begins_with_a_letter() {
+        assert!(TaskId::from_random(u128::MAX).to_string().starts_with('7'));
     }
 
     #[test]

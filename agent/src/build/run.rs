@@ -203,7 +203,7 @@ impl Runner for Commands {
     fn new_id(&self) -> io::Result<String> {
         // The form of tasks' ids: what is left of one after a crash is found as theirs is.
         let bits = random_bits().map_err(io::Error::other)?;
-        Ok(TaskId::from_bits(bits).to_string())
+        Ok(TaskId::from_random(bits).to_string())
     }
 
     fn runs(&self, platform: &Platform) -> bool {

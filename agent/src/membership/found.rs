@@ -74,7 +74,7 @@ pub(super) fn restore(
     let backup = Backup::open(&bytes, config.unlock_key.as_ref())
         .with_context(|| format!("can't restore {}", file.display()))?;
     let identity = Identity {
-        node: NodeId::from_bits(random_bits()?),
+        node: NodeId::from_random(random_bits()?),
         cluster: backup.ca.cluster().to_owned(),
     };
     let validity = Settings::of(&backup.store).certificate_validity;

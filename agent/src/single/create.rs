@@ -36,7 +36,7 @@ impl Singles {
         network::check_ports(&config)?;
         let bits = random_bits().map_err(|error| SingleError::Failed(error.to_string()))?;
         // The form of tasks' ids: both name containers.
-        let id = TaskId::from_bits(bits).to_string();
+        let id = TaskId::from_random(bits).to_string();
         let naming = self.shared.naming.lock().await;
         config.name = name::bare(&config.name).to_owned();
         if config.name.is_empty() {

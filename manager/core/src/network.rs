@@ -85,7 +85,7 @@ pub fn create(
     if store.network_by_name(&spec.name).is_some() {
         return Err(NetworkError::Taken { name: spec.name });
     }
-    let id = NetworkId::from_bits(context.bits());
+    let id = NetworkId::from_random(context.bits());
     create_all(store, vec![Network::new(id, spec, None)], context, changes)?;
     Ok(id)
 }

@@ -177,7 +177,7 @@ pub(crate) fn add_version(
     changes: &mut Changes,
 ) -> PayloadId {
     let newest = store.newest_payload(spec.kind(), &spec.name);
-    let id = PayloadId::from_bits(context.bits());
+    let id = PayloadId::from_random(context.bits());
     let payload = Payload {
         id,
         meta: Meta::default(),

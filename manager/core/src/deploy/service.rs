@@ -44,7 +44,7 @@ fn default_network(store: &Store, context: &mut Context<'_>, changes: &mut Chang
     if let Some(network) = store.network_by_name(allocator::SHARED) {
         return network.id;
     }
-    let id = NetworkId::from_bits(context.bits());
+    let id = NetworkId::from_random(context.bits());
     let name = allocator::SHARED.to_owned();
     let spec = NetworkSpec { name, attachable: true, ..NetworkSpec::default() };
     changes.create(context, Network::new(id, spec, None));
@@ -71,7 +71,7 @@ pub fn create_service(
     }
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
-    let id = ServiceId::from_bits(context.bits());
+    let id = ServiceId::from_random(context.bits());
     let name = spec.name.clone();
     revision::first(id, spec, None, &name, context).put(store, context, changes);
     Ok(id)

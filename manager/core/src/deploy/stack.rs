@@ -55,7 +55,7 @@ pub fn deploy_stack(
         return Err(DeployError::Removing { name: spec.name });
     }
     volume::check(store, old.map(|old| &**old), &spec)?;
-    let stack = old.map_or_else(|| StackId::from_bits(context.bits()), |old| old.id);
+    let stack = old.map_or_else(|| StackId::from_random(context.bits()), |old| old.id);
     let gone = |service: &Service| {
         !declares(&spec, service) && (prune || old.is_some_and(|old| was_in(old, &spec, service)))
     };
@@ -141,7 +141,7 @@ impl StackPass<'_, '_, '_> {
                     network.id
                 }
                 None => {
-                    let id = NetworkId::from_bits(self.context.bits());
+                    let id = NetworkId::from_random(self.context.bits());
                     new.push(Network::new(id, spec, Some(self.stack)));
                     id
                 }
@@ -275,7 +275,7 @@ impl StackPass<'_, '_, '_> {
                 }
                 None => {
                     deployed.created.push(name);
-                    let id = ServiceId::from_bits(self.context.bits());
+                    let id = ServiceId::from_random(self.context.bits());
                     let (stack, short_name) = (Some(self.stack), declared.name.as_str());
                     let service = revision::first(id, spec, stack, short_name, self.context);
                     service.put(self.store, self.context, self.changes);

@@ -16,7 +16,7 @@ pub(super) fn task(
     context: &mut Context<'_>,
 ) -> Task {
     Task {
-        id: TaskId::from_bits(context.bits()),
+        id: TaskId::from_random(context.bits()),
         meta: Meta::default(),
         service: service.id,
         service_name: service.spec.name.as_str().into(),
