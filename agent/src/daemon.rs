@@ -364,8 +364,10 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         config.data_dir.join("agent/written.list"),
         config.run_dir.join(shoal_files::written::FILE),
         serve::socket_group(config.group.as_deref())?,
-        // The images may be on another disk, by a link.
-        &[&config.data_dir, &config.data_dir.join("images"), &config.run_dir],
+        ["images", "files", "logs", "containers"]
+            .map(|name| config.data_dir.join(name))
+            .into_iter()
+            .chain([config.run_dir.clone()]),
     );
     Ok(Node::new(Shared {
         id: identity.node,

@@ -56,16 +56,17 @@ impl Foreign {
         Self { named: Vec::new(), trusted: folders.map(Path::to_owned).collect() }
     }
 
-    /// For a file that says which project it is: by the nearest that the agent lists around it (docs/decisions/0035).
+    /// For the files that say which project it is: by the nearest that the agent lists around each folder (docs/decisions/0035).
     ///
     /// # Errors
-    /// The list can't be read, or the file's folder not be found.
-    pub(crate) fn of_listed_project(file: &Path) -> io::Result<Self> {
-        let file = std::path::absolute(file)?;
-        let folder = shoal_files::split(&file).0.canonicalize()?;
+    /// The list can't be read.
+    pub(crate) fn of_listed_projects(folders: &[&Path]) -> io::Result<Self> {
         let projects = listed()?.projects;
-        let nearest = folder.ancestors().find(|folder| projects.contains(*folder));
-        Ok(Self { named: Vec::new(), trusted: nearest.into_iter().map(Path::to_owned).collect() })
+        let nearest = |folder: &&Path| {
+            let real = folder.canonicalize().ok()?;
+            real.ancestors().find(|folder| projects.contains(*folder)).map(Path::to_owned)
+        };
+        Ok(Self { named: Vec::new(), trusted: folders.iter().filter_map(nearest).collect() })
     }
 
     /// Holds what the path means, or the place for it.

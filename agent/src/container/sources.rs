@@ -223,6 +223,7 @@ impl<'a> Sources<'a> {
             let real = folders.iter().filter_map(|folder| folder.canonicalize().ok());
             let real = real.flat_map(|folder| self.with_inner(folder, &below, mount));
             let (files, real): (Vec<_>, Vec<_>) = real.partition(|path| path.is_file());
+            written.files.extend(files.iter().flat_map(|file| self.host.other_places(file)));
             written.files.extend(files);
             // A part of an overlay's upper folder is made by the first write.
             let is_folder = |path: &Path| path.is_dir() || !path.exists();

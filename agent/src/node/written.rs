@@ -39,10 +39,14 @@ impl WrittenFolders {
         file: PathBuf,
         copy: PathBuf,
         group: u32,
-        own: &[&Path],
+        own: impl IntoIterator<Item = PathBuf>,
     ) -> io::Result<Self> {
         let mut written = Written::read(&file)?;
-        written.folders.extend(own.iter().filter_map(|folder| folder.canonicalize().ok()));
+        // One may be yet to be made.
+        let by_parent =
+            |folder: &Path| Some(folder.parent()?.canonicalize().ok()?.join(folder.file_name()?));
+        let real = |folder: PathBuf| folder.canonicalize().ok().or_else(|| by_parent(&folder));
+        written.folders.extend(own.into_iter().filter_map(real));
         publish(&copy, group, &written)?;
         let known = Known { most: MANY.max(2 * written.count()), written };
         Ok(Self { file, copy, group, known: Mutex::new(known) })
@@ -138,7 +142,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (copy, group) = (dir.path().join("copy"), dir.path().metadata().unwrap().gid());
         let open =
-            || WrittenFolders::open(dir.path().join("file"), copy.clone(), group, &[]).unwrap();
+            || WrittenFolders::open(dir.path().join("file"), copy.clone(), group, []).unwrap();
         let of = |folders| Written { folders, ..Written::default() };
         let there = of([dir.path().to_owned()].into());
         open().add(&there).unwrap();

@@ -131,15 +131,18 @@ fn a_containers_folder_is_a_projects_only_by_the_operators_word() {
     let (share, text) = lab.share(&["src"]);
     let (inner, inner_text) = (share.join("src"), format!("{text}/src"));
     let taken = || [&share, &inner].map(|folder| is_taken(&lab.agent, folder, &[]));
+    let deploy = |folder: &str| {
+        let file = format!("{folder}/app.yml");
+        fs::write(&file, format!("services: {{web: {{image: '{}', scale: 0}}}}", lab.plain()))
+            .unwrap();
+        lab.agent.must(&["stack", "deploy", "-d", "-f", &file, "app"]);
+    };
+    deploy(&text);
     for folder in [&share, &inner] {
         lab.run(&["-v", &format!("{}:/app", folder.display())], &["true"]);
         fs::write(folder.join("compose.yaml"), CHOSEN).unwrap();
     }
-    assert_eq!(taken(), [false, false]);
-
-    let file = format!("{text}/app.yml");
-    fs::write(&file, format!("services: {{web: {{image: '{}', scale: 0}}}}", lab.plain())).unwrap();
-    lab.agent.must(&["stack", "deploy", "-d", "-f", &file, "app"]);
+    deploy(&inner_text);
     assert_eq!(taken(), [true, false]);
     lab.agent.must(&["stack", "trust", &inner_text]);
     assert_eq!(taken(), [true, true]);

@@ -188,7 +188,7 @@ fn content(path: &str, limit: usize, written: &Written) -> Result<Vec<u8>, Strin
 pub(super) async fn run(
     client: &mut Client,
     args: &Deploy,
-    Loaded { mut stack, deciding }: Loaded,
+    Loaded { mut stack, project_folders }: Loaded,
 ) -> anyhow::Result<ExitCode> {
     let others = args.others(&stack)?;
     if let Some(code) = before_deploy(client, &mut stack, args.when_to_build()).await? {
@@ -196,7 +196,7 @@ pub(super) async fn run(
     }
     beside::settle(client, &mut stack).await?;
     pin_images(client, &mut stack.spec, args.resolve_image).await?;
-    trust::deployed(client, &deciding).await;
+    trust::deployed(client, &project_folders).await;
     let logins = if args.with_registry_auth { logins(&stack.spec) } else { BTreeMap::new() };
     let prune = others == Others::Removed;
     let request = DeployStackRequest { spec: Some(stack.spec.clone()), prune, logins };

@@ -60,15 +60,15 @@ impl Files {
 /// What the files ask of the cluster.
 pub(crate) struct Loaded {
     pub(super) stack: Stack,
-    /// The first compose file, and the `.env` that has named it; absolute.
-    pub(super) deciding: Vec<PathBuf>,
+    /// That of the first compose file, and the one from where variables have led to it; absolute.
+    pub(super) project_folders: Vec<PathBuf>,
 }
 
 /// Files that were read, with their surroundings.
 pub(crate) struct Opened {
     pub(crate) sources: Vec<SourceFile>,
-    /// As [`Loaded::deciding`].
-    deciding: Vec<PathBuf>,
+    /// As [`Loaded::project_folders`].
+    project_folders: Vec<PathBuf>,
     folder: String,
     default_name: String,
     environment: Variables,
@@ -144,7 +144,7 @@ impl Files {
             loaded.map_err(|errors| anyhow!("the compose file can't be used\n{errors}"))?;
         opened.warn(&stack.warnings);
         stack.spec.source = opened.source()?;
-        Ok(Loaded { stack, deciding: opened.deciding })
+        Ok(Loaded { stack, project_folders: opened.project_folders })
     }
 
     pub(crate) fn open(&self) -> anyhow::Result<Opened> {
@@ -180,15 +180,18 @@ impl Files {
             }
         };
         let files: Vec<PathBuf> = sources.iter().map(|file| PathBuf::from(&file.path)).collect();
-        let first = files.first().filter(|file| *file != Path::new("-"));
-        let mut deciding: Vec<PathBuf> = first.iter().map(|file| here.folder.join(file)).collect();
-        if self.is_usual() && env_files.is_empty() && named(&environment) != named(&own) {
-            deciding.push(asked.join(".env"));
+        let mut project_folders =
+            files.first().map(|file| folders_of(&here, file)).unwrap_or_default();
+        let has_chosen = env_files.is_empty() && named(&environment) != named(&own);
+        if self.is_usual()
+            && (has_chosen || project_folders.iter().any(|one| one.starts_with(&asked)))
+        {
+            project_folders.push(asked.clone());
         }
         let folder = self.folder_of(&here, &files)?;
         // The file may be in another folder, whose .env says what is left to say.
         if folder != asked && env_files.is_empty() {
-            let mut read = |path: &Path| Ok(EnvFile::read(path, Some(&folder))?.text);
+            let mut read = |path: &Path| Ok(EnvFile::read(path, &folder, Some(&folder))?.text);
             environment = variables::below(environment, &[], &folder, &mut read, &mut told)?;
         }
         told.iter().for_each(warn);
@@ -201,7 +204,7 @@ impl Files {
         let name = folder.file_name().map(|name| name.to_string_lossy().into_owned());
         Ok(Opened {
             sources,
-            deciding,
+            project_folders,
             folder: folder.to_string_lossy().into_owned(),
             default_name: name.unwrap_or_default(),
             environment,
@@ -226,7 +229,7 @@ impl Files {
                 // A variable says the same in whatever folder the caller is.
                 _ => (self.env_file.is_empty() && path.is_relative()).then_some(&*here.folder),
             };
-            let EnvFile { text, may_be_anothers } = EnvFile::read(path, found_in)?;
+            let EnvFile { text, may_be_anothers } = EnvFile::read(path, folder, found_in)?;
             match may_be_anothers {
                 true => anothers = Some(path.to_owned()),
                 false => _ = operators.insert(path.to_owned(), text.clone()),
@@ -259,6 +262,13 @@ impl Files {
             .with_context(|| format!("can't find the folder {}", folder.display()))?;
         Ok(found)
     }
+}
+
+/// That of a file, and of what it leads to. None for standard input and pipes.
+fn folders_of(here: &Here, file: &Path) -> Vec<PathBuf> {
+    let real = file.canonicalize().ok().filter(|real| real.is_file() && file != Path::new("-"));
+    let both = real.into_iter().flat_map(|real| [here.absolute(file), real]);
+    both.filter_map(|file| file.parent().map(Path::to_owned)).collect()
 }
 
 /// The compose files that variables name.
@@ -392,7 +402,7 @@ mod tests {
         let source = |file: &str, profiles: &[&str]| {
             let opened = Opened {
                 sources: vec![SourceFile::new(file, "")],
-                deciding: Vec::new(),
+                project_folders: Vec::new(),
                 folder: String::new(),
                 default_name: String::new(),
                 environment: Variables::new(),

@@ -24,7 +24,7 @@ pub(crate) struct Trust {
     #[arg(default_value = ".", value_name = "FOLDER")]
     folder: PathBuf,
 
-    /// Trust it no longer, nor the projects in it, until one is deployed with -f
+    /// Trust it no longer, nor the projects in it
     #[arg(long)]
     revoke: bool,
 }
@@ -44,12 +44,14 @@ impl Trust {
     }
 }
 
-/// Lists the folders of the files that have said what is deployed, before its services can write there.
-pub(super) async fn deployed(client: &mut Client, files: &[PathBuf]) {
-    let files = files.iter().filter(|file| file.is_file());
-    // One may be a link to another folder.
-    let files = files.flat_map(|file| file.canonicalize().into_iter().chain([file.clone()]));
-    let folders = files.filter_map(|file| split(&file).0.canonicalize().ok());
+/// Lists a project's folders before its services can write there. Not one where a container could already: to name a file
+/// there once is no word for all that it may write.
+pub(super) async fn deployed(client: &mut Client, folders: &[PathBuf]) {
+    let found = folders.iter().filter_map(|folder| own_folder(folder).ok());
+    // The operator may have a file in /tmp, but no project.
+    let is_for_all =
+        |found: &Found| found.stat().is_some_and(|found| found.st_mode & 0o1002 == 0o1002);
+    let folders = found.filter(|found| !is_for_all(found)).map(|found| found.real);
     if let Err(status) = tell(client, folders.collect(), false).await {
         output::note(format!("warning: {}; the next deploy may need -f", status.message()));
     }
@@ -62,7 +64,11 @@ async fn tell(client: &mut Client, folders: Vec<PathBuf>, revoke: bool) -> tonic
 
 /// Opens a compose file that no option has named. It is judged as it is held: others can have it come and go.
 pub(super) fn compose_file(path: &Path) -> io::Result<File> {
-    let found = Foreign::of_listed_project(path)?.find(path, How::Follow)?;
+    own_folder(split(path).0)?;
+    // It may be a link to another project's.
+    let real = path.canonicalize()?;
+    let found =
+        Foreign::of_listed_projects(&[split(path).0, split(&real).0])?.find(path, How::Follow)?;
     found.itself()?;
     check(&found)?;
     found.read()
@@ -76,19 +82,27 @@ pub(super) struct EnvFile {
 }
 
 impl EnvFile {
-    /// `found_in`: the folder that it is taken for, where nobody has typed its name.
-    pub(super) fn read(path: &Path, found_in: Option<&Path>) -> io::Result<Self> {
-        let foreign = Foreign::of_listed_project(path)?;
+    /// `project`: its folder, as far as that is known. `found_in`: the folder that it is taken for, where nobody has typed its name.
+    pub(super) fn read(path: &Path, project: &Path, found_in: Option<&Path>) -> io::Result<Self> {
+        let foreign = Foreign::of_listed_projects(&[project])?;
         let found = foreign.find(path, How::Follow)?;
         if found.is_planted && found_in.is_some() {
             return Err(planted(path));
         }
         let text = files::text(found.read()?)?;
-        if let Some(usual) = found_in.map(|folder| folder.join(".env")) {
-            check(&Foreign::of_listed_project(&usual)?.find(&usual, How::KeepLink)?)?;
-        }
+        found_in.map(own_folder).transpose()?;
         Ok(Self { text, may_be_anothers: check(&found).is_err() || is_written_file(&found.real)? })
     }
+}
+
+/// Holds a folder, unless what is in it may be a container's.
+fn own_folder(folder: &Path) -> io::Result<Found> {
+    let foreign = Foreign::of_listed_projects(&[folder])?;
+    let inside = foreign.find(&folder.join(".env"), How::KeepLink)?;
+    if inside.is_foreign {
+        check(&inside)?;
+    }
+    foreign.find(split(&inside.real).0, How::Follow)
 }
 
 /// Refuses a file that may not say which project it is.
