@@ -350,6 +350,12 @@ impl Writer<'_> {
         for Range { subnet, .. } in self.view.networks.iter().filter(|network| network.internal) {
             self.add(Table::Filter, "NETWORKS", format!("-s {subnet} ! -d {subnet} -j DROP"));
         }
+        let led = "-m conntrack --ctstate DNAT --ctorigdstport 32768:65535";
+        self.add(
+            Table::Filter,
+            "NETWORKS",
+            format!("{NO_HANDSHAKE} {led} -j REJECT --reject-with tcp-reset"),
+        );
         let rules: [fn(&Range) -> String; 3] = [
             |one| format!("-d {} -m conntrack --ctstate DNAT -j ACCEPT", one.subnet),
             |one| format!("-s {} -d {} -j ACCEPT", one.subnet, one.subnet),
@@ -370,14 +376,21 @@ impl Writer<'_> {
         self.add(Table::Filter, "NETWORKS", "-j DROP".to_owned());
     }
 
-    /// A connection that leaves carries nothing until its handshake is over: its server may take it for another's.
+    /// A connection that leaves carries nothing until its server has agreed, which a label notes: that may take it for another's.
     fn handshake(&mut self) {
         let early = "-m conntrack --ctstate SNAT ! --ctstatus ASSURED";
-        let rule = format!("{NO_HANDSHAKE} {early} -j {}", self.chains.named("HANDSHAKE"));
+        let rule = format!("-p tcp {early} -j {}", self.chains.named("HANDSHAKE"));
         self.add(Table::Filter, "NETWORKS", rule);
         self.each(Table::Filter, "HANDSHAKE", |one| {
             format!("-m conntrack --ctreplsrc {} -j RETURN", one.subnet)
         });
+        for rule in [
+            "-p tcp -m tcp --tcp-flags SYN,ACK SYN,ACK -m conntrack --ctdir REPLY -m connlabel --label 115 --set",
+            "-m connlabel --label 115",
+            "-p tcp -m tcp ! --tcp-flags SYN,RST NONE",
+        ] {
+            self.add(Table::Filter, "HANDSHAKE", format!("{rule} -j RETURN"));
+        }
         let bare = "-p tcp -m tcp --tcp-flags FIN,PSH,URG NONE -m length --length 0:100";
         self.add(
             Table::Filter,

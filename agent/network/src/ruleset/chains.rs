@@ -42,7 +42,8 @@ pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
 /// own addresses, which IPv6 does not see to, and no answer begins a connection (RFC 9293, section 3.5: simultaneous open).
 ///
 /// A server may have a connection with the node's address that is not tracked: the host's from before the rules, or that of a
-/// container which has gone. So one that leaves begins with a handshake, and carries nothing until that is over (`assured`). A bare
+/// container which has gone. So one that leaves begins with a handshake, and carries nothing until the server has agreed, which
+/// a label notes: `assured` comes later, or never. A published port among those that connections leave by takes none midway either. A bare
 /// acknowledgment comes in before, by which a client ends what is left of an old one (RFC 9293, section 3.5.1).
 /// What is invalid is not translated: it would leave under the container's address, or come to the proxy as a broadcast does.
 pub(super) const CHAINS: &str = r#"
@@ -88,6 +89,8 @@ pub(super) const CHAINS: &str = r#"
     drop
   }
   chain handshake {
+    ct direction reply tcp flags & (syn | ack) == syn | ack ct label set 115
+    ct label 115 return
     tcp flags & (syn | rst) != 0 return
     FAMILY saddr @subnets FAMILY daddr @subnets return
     ct direction original FAMILY saddr @subnets drop
@@ -118,6 +121,7 @@ pub(super) const CHAINS: &str = r#"
     oifname "ANCHOR" meta l4proto tcp reject with tcp reset
     oifname "ANCHOR" reject with UNREACHABLE
     FAMILY saddr @internal FAMILY saddr . FAMILY daddr != @same_network drop
+    FAMILY daddr @subnets ct status dnat tcp flags & (syn | rst) == 0 ct original proto-dst 32768-65535 reject with tcp reset
     FAMILY daddr @subnets ct status dnat accept
     FAMILY saddr . FAMILY daddr @same_network accept
     FAMILY daddr @subnets drop

@@ -53,7 +53,10 @@ pub(crate) fn no_container_goes_on_with_a_connection_that_it_has_not_begun() {
         let dir = tempfile::tempdir().unwrap();
         lab::block_on(async {
             let engine = lab::engine(kind, dir.path()).await;
-            engine.apply(&publishing(&[])).await.unwrap();
+            let mut desired = publishing(&[33_000]);
+            desired.services[0].ports[0].protocol = Protocol::Tcp;
+            desired.services[0].endpoints[0].addresses.insert("net".to_owned(), THIEF);
+            engine.apply(&desired).await.unwrap();
             let thief = idle();
             attach(&engine, "thief", &thief, THIEF).await;
             let (thief, server) =
@@ -73,6 +76,14 @@ pub(crate) fn no_container_goes_on_with_a_connection_that_it_has_not_begun() {
             thief.send([port, 82], ACK);
             thief.send([port, 83], SYN);
             assert_eq!(flags(&server.socket), SYN, "{kind}");
+
+            // The end of a handshake may be that of the connection too.
+            server.send([83, port], SYN | ACK);
+            thief.send([port, 83], FIN | ACK);
+            assert_eq!(flags(&server.socket), FIN | ACK, "{kind}");
+
+            server.send([84, 33_000], ACK);
+            assert_eq!(flags(&server.socket), RST, "{kind}: by a published port");
             engine.detach("thief").await.unwrap();
             engine.remove_all().await.unwrap();
         });
