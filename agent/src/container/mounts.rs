@@ -220,7 +220,7 @@ pub(crate) fn stopped_files(
     let covered =
         others.map(|one| PathBuf::from(&one.target)).chain(payloads::targets(spec)).collect();
     let users = super::users::ids_while_stopped(node, id, spec)?;
-    let sources = Sources::of(node, id, &all, spec)?;
+    let sources = made_sources(node, id, &mounts, &all, spec)?;
     let mounts = build(node, id, &mounts, &sources)?;
     Ok(StoppedFiles { rootfs, mounts, covered, read_only: spec.read_only, users })
 }
@@ -237,6 +237,25 @@ pub(super) fn with_files(mut mounts: Vec<OciMount>, files: &[OciMount]) -> Vec<O
     mounts.sort_by_key(|mount| mount.destination().components().count());
     mounts.extend(last);
     mounts
+}
+
+/// The sources of `all` of a container's mounts, once those that are `asked` for are there. A folder that is missing is not known
+/// as one that it writes to, and a replica may have left a link in it by the time that it is mounted.
+pub(super) fn made_sources<'a>(
+    node: &Node,
+    container: &str,
+    asked: &[Mount],
+    all: &'a [Mount],
+    spec: &ContainerSpec,
+) -> Result<Sources<'a>, String> {
+    let is_missing =
+        |one: &&Mount| one.r#type() == MountType::Bind && !Path::new(&one.source).exists();
+    let mut missing: Vec<&Mount> = asked.iter().filter(is_missing).collect();
+    missing.sort_by_key(|one| Path::new(&one.source).components().count());
+    for mount in missing {
+        build_one(node, container, mount, &Sources::of(node, container, all, spec)?)?;
+    }
+    Sources::of(node, container, all, spec)
 }
 
 /// Those of a container's mounts that are `asked` for, as the runtime takes them. Makes the folders of the host's that they

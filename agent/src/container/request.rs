@@ -168,7 +168,7 @@ pub(crate) fn build(
     };
     let hostname = shared.as_ref().unwrap_or(&place.hostname);
     let asked = mounts::wanted(spec, image)?;
-    let sources = Sources::of(node, id, &asked, spec)?;
+    let sources = mounts::made_sources(node, id, &asked, &asked, spec)?;
     let mut options = options(spec, image, hostname, &edits, &sources)?;
     options.console_size = console_size;
     check_sysctls(options.sysctls.keys(), &place.namespaces)?;

@@ -112,3 +112,15 @@ fn a_working_directory_behind_a_link_in_a_mount_is_entered_by_the_commands_own_r
     let run = ["run", "--rm", "-u", "1000", "-v", &host, "-w", "/app/new", &image, "pwd"];
     assert_eq!(lab.agent.must(&run).trim(), "/host/new");
 }
+
+/// A replica can put a link there before it is mounted.
+#[test]
+fn a_part_of_a_folder_that_is_yet_to_be_made_is_opened_beneath_it() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (_, text) = lab.share(&[""]);
+    let (inner, outer) = (format!("{text}/data/logs:/a"), format!("{text}/data:/b"));
+    let id =
+        lab.agent.must(&["run", "-d", "-v", &inner, "-v", &outer, &lab.plain(), "sleep", "600"]);
+    let plan = lab.agent.socket().with_file_name("containers").join(id.trim()).join("plan.json");
+    assert!(fs::read_to_string(plan).unwrap().contains("shoal.part"));
+}
