@@ -31,6 +31,7 @@ impl Singles {
         check(&config)?;
         container::check(self.node(), &spec, &image.config).map_err(SingleError::Invalid)?;
         self.namespaces(&spec)?;
+        self.pin_namespaces(config.spec.get_or_insert_default());
         self.check_payloads(&spec)?;
         place::check(&config)?;
         network::check_ports(&config)?;

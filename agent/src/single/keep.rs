@@ -203,15 +203,23 @@ async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Op
         }
         let mut runs = false;
         while is_between_runs(&single) && !runs {
-            tokio::select! {
-                () = tokio::time::sleep(wait) => {}
+            // As for any start: its networks and limits do not change meanwhile.
+            let turn = async {
+                tokio::time::sleep(wait).await;
+                single.busy().await
+            };
+            let _busy = tokio::select! {
+                biased;
                 () = run.unwanted() => {
+                    // An agent before this one may have begun a run.
+                    singles.release(&single).await;
                     singles.change_state(&single, |state| {
                         state.set_status(ContainerStatus::Exited);
                     });
                     break;
                 }
-            }
+                busy = turn => busy,
+            };
             wait = (wait * 2).min(LAST_WAIT);
             singles.change_state(&single, |state| state.restart_count += 1);
             runs = singles.start_once(&single, None, Some(&run)).await.is_ok();

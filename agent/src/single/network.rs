@@ -83,6 +83,17 @@ impl Singles {
         Ok(namespaces)
     }
 
+    /// Names the single containers whose namespaces it shares by their ids, as Docker does: a name may be another's later.
+    pub(super) fn pin_namespaces(&self, spec: &mut ContainerSpec) {
+        for mode in [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode] {
+            if let Some(name) = mode.strip_prefix("container:")
+                && let Ok(super::Target::Single(other)) = self.target(name)
+            {
+                *mode = format!("container:{}", other.id);
+            }
+        }
+    }
+
     /// Opens the ports that it publishes; those that are left to the node are picked.
     pub(super) async fn claim_ports(&self, single: &Single) -> Result<(), SingleError> {
         let record = single.record();

@@ -51,3 +51,20 @@ fn the_hosts_mounts_are_not_in_the_memory_of_a_containers_init() {
     assert!(memory.contains("/given"), "its memory was not read");
     assert!(!memory.contains("of-somebody-else"));
 }
+
+#[test]
+fn no_container_enters_the_next_with_the_name_of_the_one_that_it_has_shared() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let kinds = ["pid", "network"];
+    lab.start("db", &[], &["sleep", "600"]);
+    for kind in kinds {
+        let shared = format!("--{kind}=container:db");
+        lab.agent.must(&["create", "--name", kind, &shared, &lab.plain(), "true"]);
+        lab.agent.must(&["start", "-a", kind]);
+    }
+    lab.agent.must(&["rm", "-f", "db"]);
+    lab.start("db", &[], &["sleep", "600"]);
+    for kind in kinds {
+        assert_ne!(lab.ctl(&["start", kind]).code, 0, "{kind}");
+    }
+}
