@@ -92,6 +92,8 @@ pub(crate) struct Single {
     changed: watch::Sender<u64>,
     /// Held while it is being started, stopped or removed.
     busy: tokio::sync::Mutex<()>,
+    /// Held while its networks or limits change, and while its policy starts it: that start may hang, and keeps no stop waiting.
+    settings: tokio::sync::Mutex<()>,
     /// The newest.
     run: Mutex<Arc<Run>>,
 }
@@ -108,6 +110,7 @@ impl Single {
             is_forgotten: Mutex::new(false),
             changed: watch::Sender::new(0),
             busy: tokio::sync::Mutex::default(),
+            settings: tokio::sync::Mutex::default(),
             run: Mutex::default(),
         })
     }
@@ -138,6 +141,11 @@ impl Single {
     /// Nobody starts, stops or removes it while this is held.
     pub(crate) async fn busy(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.busy.lock().await
+    }
+
+    /// No start of any kind is under way for as long as these are held.
+    async fn between_starts(&self) -> [tokio::sync::MutexGuard<'_, ()>; 2] {
+        [self.settings.lock().await, self.busy.lock().await]
     }
 
     fn run(&self) -> Arc<Run> {

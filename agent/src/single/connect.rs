@@ -15,7 +15,7 @@ impl Singles {
         single: &Arc<Single>,
         wanted: ContainerNetwork,
     ) -> Result<(), SingleError> {
-        let _busy = single.busy.lock().await;
+        let _busy = single.between_starts().await;
         let mut config = single.record().config.unwrap_or_default();
         let mode = config.spec.get_or_insert_default().network_mode.clone();
         if mode == "host" || mode.starts_with("container:") {
@@ -57,7 +57,7 @@ impl Singles {
         single: &Arc<Single>,
         name: &str,
     ) -> Result<(), SingleError> {
-        let _busy = single.busy.lock().await;
+        let _busy = single.between_starts().await;
         let record = single.record();
         let mut config = record.config.clone().unwrap_or_default();
         let mut all = networks(&config);
@@ -152,7 +152,7 @@ impl Singles {
                 if !has_lost(&single.record()) {
                     continue;
                 }
-                let _busy = single.busy.lock().await;
+                let _busy = single.between_starts().await;
                 let record = single.record();
                 let (had, has) = (self.places_among(&record, &before), self.shown_places(&record));
                 if has_lost(&record)

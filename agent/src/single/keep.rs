@@ -206,9 +206,9 @@ async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Op
             // As for any start: its networks and limits do not change meanwhile.
             let turn = async {
                 tokio::time::sleep(wait).await;
-                single.busy().await
+                single.settings.lock().await
             };
-            let _busy = tokio::select! {
+            let _settings = tokio::select! {
                 biased;
                 () = run.unwanted() => {
                     // An agent before this one may have begun a run.
@@ -218,7 +218,7 @@ async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Op
                     });
                     break;
                 }
-                busy = turn => busy,
+                settings = turn => settings,
             };
             wait = (wait * 2).min(LAST_WAIT);
             singles.change_state(&single, |state| state.restart_count += 1);

@@ -12,7 +12,7 @@ impl Singles {
         single: &Single,
         request: UpdateContainerRequest,
     ) -> Result<(), SingleError> {
-        let _busy = single.busy.lock().await;
+        let _busy = single.between_starts().await;
         let mut config = single.record().config.unwrap_or_default();
         let restart = request.restart.or(config.restart);
         config.restart = restart;
