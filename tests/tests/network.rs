@@ -543,7 +543,9 @@ fn a_port_with_the_proxy_protocol_begins_with_who_calls() {
     }
     let agent = Agent::start();
     agent.import_busybox();
-    let program = "while :; do nc -l -p 9000 | head -c 30 | od -An -v -tx1 -w30; done";
+    // It ends its side only when it has read all: the client leaves then, whether it has sent anything or not.
+    let program =
+        "exec nc -ll -p 9000 -e sh -c 'head -c 30 | od -An -v -tx1 -w30 >/proc/1/fd/1; :'";
     let port = "published=8443,target=9000,proxy-protocol=true";
     let create = ["service", "create", "--name", "web", "--stop-grace-period", "0s", "-p", port];
     agent.must(&[&create[..], &["busybox", "sh", "-c", program]].concat());
@@ -562,8 +564,7 @@ fn a_port_with_the_proxy_protocol_begins_with_who_calls() {
     let from_outside = || call(true, "192.0.2.1");
     until("the client outside is told", from_outside, |log| log.contains(&outside));
     let own = format!("{header} 7f 00 00 01 7f 00 00 01");
-    let log = call(false, "127.0.0.1");
-    until("the node too", || call(false, "127.0.0.1"), |log| log.contains(&own));
+    let log = until("the node too", || call(false, "127.0.0.1"), |log| log.contains(&own));
     assert!(log.lines().all(|line| line.contains("20 fb 68 69")), "port 8443, then hi: {log}");
     agent.must(&["service", "rm", "web"]);
 }
