@@ -17,7 +17,7 @@ use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
 
 use super::images;
-use super::sources::{Source, Sources};
+use super::sources::{Source, Sources, plain};
 use crate::node::{Node, Volumes};
 use crate::task::payloads;
 
@@ -248,18 +248,28 @@ pub(super) fn made_sources<'a>(
     all: &'a [Mount],
     spec: &ContainerSpec,
 ) -> Result<Sources<'a>, String> {
-    let is_missing =
-        |one: &&Mount| one.r#type() == MountType::Bind && !Path::new(&one.source).exists();
-    let mut missing: Vec<&Mount> = asked.iter().filter(is_missing).collect();
-    missing.sort_by_key(|one| Path::new(&one.source).components().count());
-    for mount in missing {
-        build_one(node, container, mount, &Sources::of(node, container, all, spec)?)?;
+    for mount in asked.iter().filter(|one| one.r#type() == MountType::Bind) {
+        let path = plain(PathBuf::from(&mount.source));
+        // Before the sources are judged: what comes to be later may be a replica's.
+        let Some(there) = path.ancestors().find(|one| one.exists()).filter(|one| *one != path)
+        else {
+            continue;
+        };
+        let source = Sources::of(node, container, all, spec)?.find(mount)?;
+        let source = source.filter(|_| mount.create_host_path).ok_or_else(|| missing(mount))?;
+        if names_file(&mount.source) || names_file(&mount.target) {
+            return Err(format!("{}, and no folder is made in a file's place", missing(mount)));
+        }
+        source.make(there).map_err(|error| format!("{}: {error}", mount.source))?;
     }
     Sources::of(node, container, all, spec)
 }
 
-/// Those of a container's mounts that are `asked` for, as the runtime takes them. Makes the folders of the host's that they
-/// need.
+fn missing(mount: &Mount) -> String {
+    format!("bind mount: {} does not exist on this node", mount.source)
+}
+
+/// Those of a container's mounts that are `asked` for, as the runtime takes them.
 pub(super) fn build(
     node: &Node,
     container: &str,
@@ -298,17 +308,7 @@ fn build_one(
             bind(source, &mount.subpath, &options)
         }
         (MountType::Bind, of_host) => {
-            let missing = || format!("bind mount: {} does not exist on this node", mount.source);
-            let source = of_host.ok_or_else(missing)?;
-            if !source.exists() {
-                if !mount.create_host_path {
-                    return Err(missing());
-                }
-                if names_file(&mount.source) || names_file(&mount.target) {
-                    return Err(format!("{}, and no folder is made in a file's place", missing()));
-                }
-                source.make().map_err(|error| format!("{}: {error}", mount.source))?;
-            }
+            let source = of_host.filter(Source::exists).ok_or_else(|| missing(mount))?;
             let propagation = match mount.propagation.as_str() {
                 "" => "rprivate",
                 known @ ("private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave") => {

@@ -60,8 +60,6 @@ impl<'a> Sources<'a> {
             MountType::Bind => Some(PathBuf::from(&mount.source)),
             _ => node.volumes.bound(&volume(&node.volumes, container, mount)?),
         };
-        // As in Docker: `project/deploy/..` is the project, whatever becomes of `deploy`.
-        let plain = |path: PathBuf| if path.is_absolute() { clean(&path) } else { path };
         let paths: Vec<_> = all.iter().filter_map(|one| Some((one, plain(path(one)?)))).collect();
         let is_written = |number: &usize| {
             let (one, path) = &paths[*number];
@@ -264,6 +262,11 @@ pub(crate) fn origins(node: &Node, container: &str, spec: &ContainerSpec) -> Ori
     Origins { list: node.written.copy().to_owned(), mounts }
 }
 
+/// As in Docker: `project/deploy/..` is the project, whatever becomes of `deploy`.
+pub(super) fn plain(path: PathBuf) -> PathBuf {
+    if path.is_absolute() { clean(&path) } else { path }
+}
+
 /// Whether it can leave links in something that has a name.
 fn is_listed(mount: &Mount) -> bool {
     takes_links(mount) && !mount.source.is_empty()
@@ -309,10 +312,14 @@ impl Source {
         }
     }
 
-    /// Makes it a folder.
-    pub(super) fn make(&self) -> io::Result<()> {
+    /// Makes it a folder. Its path was `there` so far before it was judged; no link that has come since is followed.
+    pub(super) fn make(&self, there: &Path) -> io::Result<()> {
         match self {
-            Self::Apart(path) => std::fs::create_dir_all(path),
+            Self::Apart(path) => {
+                let rest = path.strip_prefix(there).map_err(io::Error::other)?.to_owned();
+                Entrance { folder: there.canonicalize()?, rest }
+                    .make_folders(ResolveFlags::NO_SYMLINKS)
+            }
             Self::Within(entrance, refused) => entrance.make_folders(*refused),
         }
     }
