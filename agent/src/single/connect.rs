@@ -141,26 +141,29 @@ impl Singles {
         while cluster.changed().await.is_ok() {
             let before =
                 std::mem::replace(&mut known, cluster.borrow_and_update().networks.clone());
-            let is_gone = |id: &String| before.contains_key(id) && !known.contains_key(id);
-            if !before.keys().any(is_gone) {
+            let gone = before.keys().filter(|id| !known.contains_key(*id));
+            let gone: Vec<String> = gone.cloned().collect();
+            if gone.is_empty() {
                 continue;
             }
-            for single in self.all() {
-                let has_lost = |record: &ContainerRecord| {
-                    record.attached && record.networks.iter().any(|held| is_gone(&held.network_id))
-                };
-                if !has_lost(&single.record()) {
-                    continue;
-                }
-                let _busy = single.between_starts().await;
-                let record = single.record();
-                let (had, has) = (self.places_among(&record, &before), self.shown_places(&record));
-                if has_lost(&record)
-                    && let Err(error) =
-                        self.attach_anew(&single, &in_force(had), &in_force(has)).await
-                {
-                    tracing::warn!(container.id = single.id, %error, "it lacks a way out");
-                }
+            let has_lost = move |record: &ContainerRecord| {
+                record.attached
+                    && record.networks.iter().any(|held| gone.contains(&held.network_id))
+            };
+            for single in self.all().into_iter().filter(|single| has_lost(&single.record())) {
+                let (singles, before, has_lost) = (self.clone(), before.clone(), has_lost.clone());
+                // Each by itself: the start of one may hang.
+                tokio::spawn(async move {
+                    let _busy = single.between_starts().await;
+                    let record = single.record();
+                    let had = in_force(singles.places_among(&record, &before));
+                    let has = in_force(singles.shown_places(&record));
+                    if has_lost(&record)
+                        && let Err(error) = singles.attach_anew(&single, &had, &has).await
+                    {
+                        tracing::warn!(container.id = single.id, %error, "it lacks a way out");
+                    }
+                });
             }
         }
     }
