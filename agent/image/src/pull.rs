@@ -35,7 +35,8 @@ struct Plan {
 impl ImageStore {
     /// Fetches an image from its registry, unless it is here, and tells `progress` about it. What
     /// others are pulling at the same time with the same logins is shared. Dropped, it stops; layers that
-    /// have come whole wait an hour for the next pull that needs them.
+    /// have come whole wait an hour for the next pull that needs them. A tag before a digest is anybody's word, and the image
+    /// does not get it: see [`Self::adopt_tag`].
     ///
     /// # Errors
     ///
@@ -177,20 +178,12 @@ async fn pull(
     if reference.digest().is_none() {
         names.push(reference.clone());
     }
-    let tag = reference.digest().and_then(|_| reference.without_digest());
-    let top = plan.top;
     let documents = Documents { config: (id.clone(), config), manifests: plan.documents, platform };
     store
         .blocking(&name, move |store| {
             let id = store.keep_image(documents, &names, Some(SystemTime::now()))?;
             if let Some(signed) = signed {
                 signed.keep(store, &id)?;
-            }
-            if let Some(tag) = tag {
-                store.add(|index| {
-                    index.adopt(&tag, id, top);
-                    Ok(())
-                })?;
             }
             // Held by this thread, which goes on even if nobody waits for the pull any more.
             drop((blob_lease, layer_lease));

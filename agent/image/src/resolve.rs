@@ -56,6 +56,28 @@ impl ImageStore {
         })
     }
 
+    /// Gives the image of `NAME:TAG@DIGEST` that tag, where it is here, and no image that was made here has it. For names
+    /// that the cluster vouches for: no registry is asked.
+    ///
+    /// # Errors
+    ///
+    /// When the list of images can't be written.
+    pub async fn adopt_tag(&self, pinned: &Reference) -> Result<(), ImageError> {
+        let Some((top, tag)) = pinned.digest().cloned().zip(pinned.without_digest()) else {
+            return Ok(());
+        };
+        let (name, pinned) = (pinned.familiar(), pinned.clone());
+        let adopt = move |store: &Arc<Inner>| {
+            store.add(|index| {
+                if let Some(id) = index.by_reference(&pinned) {
+                    index.adopt(&tag, id, top);
+                }
+                Ok(())
+            })
+        };
+        self.blocking(&name, adopt).await
+    }
+
     /// What its registry says that a tag means, whatever has that name here.
     pub(crate) async fn ask_digest(
         &self,

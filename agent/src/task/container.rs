@@ -86,6 +86,13 @@ fn platform(spec: &TaskSpec, own: &Platform) -> Option<Platform> {
 
 /// The image that is here, or that its registry has, as the task wants it.
 async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
+    // It goes on with what an attempt of the same spec has written to an image's files, whatever the tag means by now.
+    let earlier = task.predecessors.iter().filter(|one| one.same_spec).map(|one| &one.task_id);
+    for attempt in [&task.id].into_iter().chain(earlier) {
+        if let Some(image) = made_of(node, attempt).await {
+            return Ok(image);
+        }
+    }
     let spec = task.spec.clone().unwrap_or_default();
     let (pull, after) = (spec.pull(), spec.pull_after.as_ref().map(std_duration));
     let platform = platform(&spec, &host::platform());
@@ -103,13 +110,10 @@ async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
         }
         (PullPolicy::Missing | PullPolicy::Never, Some(image)) => return Ok(image),
         (PullPolicy::Always, Some(image)) => {
-            let has_files = |id: &str| node.images.has_snapshot(id);
-            // It goes on with what an attempt of the same spec has written to that image's files.
-            let mut earlier = task.predecessors.iter().filter(|one| one.same_spec);
             let pulled = node.images.pulled_at(&reference()?);
             let age = pulled.and_then(|at| at.elapsed().ok());
             let is_fresh = after.zip(age).is_some_and(|(after, age)| age < after);
-            if is_fresh || earlier.any(|one| has_files(&one.task_id)) {
+            if is_fresh {
                 return Ok(image);
             }
         }
@@ -117,7 +121,10 @@ async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
     }
     let logins = node.task_logins(task);
     let platform = platform.unwrap_or_else(Platform::host);
-    node.images.pull(&reference()?, &platform, &logins, |_| {}).await.map_err(rejected)
+    let reference = reference()?;
+    let image = node.images.pull(&reference, &platform, &logins, |_| {}).await.map_err(rejected)?;
+    node.images.adopt_tag(&reference).await.map_err(rejected)?;
+    Ok(image)
 }
 
 /// The image that the task's container was made of, if it is still on this node.

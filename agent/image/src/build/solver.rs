@@ -242,12 +242,9 @@ impl Solver {
             (Some(id), Some(own)) if platform.rank(&own).is_some() => id,
             (_, own) => {
                 let reference: Reference = name.parse()?;
-                // A tag before a digest is a stranger's word, and no image is to get it for that.
-                let pinned = reference.digest().map(|digest| reference.at(digest.clone()));
-                let reference = pinned.unwrap_or(reference);
                 let images = ImageStore { inner: Arc::clone(store) };
                 let is_pulled = store.catalog.current().pulled(&reference).is_some();
-                // Nor does the image of another platform get the tag, nor does any take it from one that was made here.
+                // The image of another platform does not get the tag, nor does any take it from one that was made here.
                 let is_other = own.is_some() || Platform::host().rank(platform).is_none();
                 let is_made =
                     !is_pulled && store.catalog.current().by_reference(&reference).is_some();

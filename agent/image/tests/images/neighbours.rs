@@ -33,6 +33,7 @@ async fn an_image_that_was_made_on_a_node_comes_from_there() {
     assert!(maker.store.resolve(id.as_str()).await.unwrap().is_some());
     assert!(server.authorizations().is_empty(), "no registry is asked");
     // Known there by its tag, though its registry does not have it.
+    other.store.adopt_tag(&name).await.unwrap();
     let tag = name.without_digest().unwrap();
     let pinned = other.store.pin(&tag, &Logins::default()).await.unwrap();
     assert_eq!(Some(&pinned.digest), name.digest());
