@@ -63,10 +63,12 @@ pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
     lookup::named(text, named).cloned()
 }
 
-/// The task that only one id of this node's begins like.
+/// The task that only one id of this node's begins like. A node does not know all names, and a task can end and begin until
+/// its id begins like a short one: so less than six characters mean none.
 pub(crate) fn find_by_id(node: &Node, text: &str) -> Option<Task> {
+    const SHORTEST: usize = 6;
     let mut matching = all(node).into_iter().filter(|task| task.id.starts_with(text));
-    matching.next().filter(|_| !text.is_empty() && matching.next().is_none())
+    matching.next().filter(|_| text.len() >= SHORTEST && matching.next().is_none())
 }
 
 /// The tasks that this node was assigned.

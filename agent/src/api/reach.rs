@@ -231,6 +231,9 @@ impl Reach {
         }
         let task = match lookup::container(store, name) {
             Ok(task) => task,
+            Err(error @ LookupError::Missing { .. }) if lookup::is_services_name(store, name) => {
+                return Err(Status::not_found(error.to_string()));
+            }
             Err(LookupError::Missing { .. }) if self.singles.find(name).is_ok() => return Ok(None),
             // The beginning of an id.
             Err(LookupError::Missing { .. }) => match lookup::task(store, name) {

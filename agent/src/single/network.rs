@@ -83,14 +83,18 @@ impl Singles {
         Ok(namespaces)
     }
 
-    /// Names the single containers whose namespaces it shares by their ids, as Docker does: a name may be another's later.
+    /// Names the containers whose namespaces it shares by their ids, as Docker does: a name may be another's later. A service's
+    /// has a new id at each restart, and is kept by the service's full name and its slot.
     pub(super) fn pin_namespaces(&self, spec: &mut ContainerSpec) {
         for mode in [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode] {
-            if let Some(name) = mode.strip_prefix("container:")
-                && let Ok(super::Target::Single(other)) = self.target(name)
-            {
-                *mode = format!("container:{}", other.id);
-            }
+            let Some(name) = mode.strip_prefix("container:") else { continue };
+            *mode = match self.target(name) {
+                Ok(super::Target::Task(task)) if !name.ends_with(&task.id) => {
+                    format!("container:{}.{}", task.service_name, task.slot)
+                }
+                Ok(other) => format!("container:{}", other.id()),
+                Err(_) => continue,
+            };
         }
     }
 

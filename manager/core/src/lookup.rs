@@ -5,7 +5,7 @@ mod container;
 
 use std::sync::Arc;
 
-pub use container::{Named, container, named};
+pub use container::{Named, container, is_services_name, named};
 
 use crate::store::{Network, Node, Service, Stack, Store, Task};
 
@@ -113,6 +113,9 @@ pub fn task<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Task>, LookupErr
     });
     match in_slot {
         Some(task) => Ok(task),
+        None if is_services_name(store, name) => {
+            Err(LookupError::Missing { kind: "task", name: name.to_owned() })
+        }
         None => one("task", name, store.tasks().map(|t| (t.id.to_string(), t))),
     }
 }

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use serde_json::json;
-use shoal_tests::Mounted;
+use shoal_tests::{Mounted, until};
 
 use crate::lab::Lab;
 
@@ -67,4 +67,64 @@ fn no_container_enters_the_next_with_the_name_of_the_one_that_it_has_shared() {
     for kind in kinds {
         assert_ne!(lab.ctl(&["start", kind]).code, 0, "{kind}");
     }
+}
+
+/// Deploys a stack of one service that sleeps.
+fn deploy(lab: &Lab, stack: &str, service: &str, more: &str) {
+    let sleeps = format!("image: {}, command: sleep 600, stop_grace_period: 0s", lab.plain());
+    let file =
+        lab.agent.file("app.yml", &format!("services: {{'{service}': {{{sleeps}, {more}}}}}"));
+    lab.agent.must(&["stack", "deploy", "-f", &file, stack]);
+}
+
+#[test]
+fn no_container_enters_another_stacks_service_of_the_name_that_it_has_shared() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    deploy(&lab, "test", "db", "");
+    lab.agent.must(&["create", "--name", "tool", "--pid=container:db", &lab.plain(), "true"]);
+    lab.agent.must(&["restart", "db"]);
+    lab.agent.must(&["start", "-a", "tool"]);
+    lab.agent.must(&["stack", "rm", "test"]);
+    deploy(&lab, "shop", "db", "");
+    assert_ne!(lab.ctl(&["start", "tool"]).code, 0);
+}
+
+#[test]
+fn no_task_passes_for_a_service_by_the_beginning_of_its_id() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    deploy(&lab, "other", "web", "");
+    let name = &lab.agent.must(&["ps", "-q"])[..3];
+    lab.agent.must(&["exec", name, "true"]);
+    deploy(&lab, "shop", name, "deploy: {replicas: 0}");
+    assert_ne!(lab.ctl(&["exec", name, "true"]).code, 0);
+    assert_ne!(lab.run(&[&format!("--pid=container:{name}")], &["true"]).code, 0);
+}
+
+#[test]
+fn no_image_gets_the_tag_that_is_written_before_its_digest() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let [good, evil] = ["good", "evil"].map(|who| lab.image(who, json!({"User": who}), |_| {}));
+    let about = |image: &str, what| lab.agent.must(&["image", "inspect", "-f", what, image]);
+    lab.agent.must(&["pull", &good]);
+    lab.agent.must(&["pull", &evil]);
+    let pinned = about(&evil, "{{index .RepoDigests 0}}");
+    let (_, digest) = pinned.trim().split_once('@').unwrap();
+    lab.agent.must(&["pull", &format!("{good}@{digest}")]);
+    assert_eq!(about(&good, "{{.Config.User}}"), "good\n");
+}
+
+#[test]
+fn a_task_keeps_its_files_when_another_image_gets_its_tag() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let newer = lab.image("newer", json!({"Env": ["IS=newer"]}), |_| {});
+    lab.agent.must(&["pull", &newer]);
+    lab.agent.must(&["pull", &lab.plain()]);
+    deploy(&lab, "shop", "db", "pull_policy: never");
+    lab.agent.must(&["exec", "db", "sh", "-c", "echo kept >/file"]);
+    lab.agent.must(&["tag", &newer, &lab.plain()]);
+    lab.agent.must(&["restart", "db"]);
+    let said = || lab.ctl(&["exec", "db", "sh", "-c", "cat /file || echo $IS"]).stdout;
+    assert_eq!(said(), "kept\n");
+    lab.agent.must(&["service", "update", "--force", "shop_db"]);
+    until("it has the newer image", said, |said| said == "newer\n");
 }

@@ -120,6 +120,18 @@ pub fn container<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Task>, Look
     named(text, store.tasks().map(|task| (of(store, task), task)))
 }
 
+/// Whether a service's containers are called so, be there any or not. Then it is not the beginning of an id: a task can end and
+/// begin until it has one that it likes.
+#[must_use]
+pub fn is_services_name(store: &Store, text: &str) -> bool {
+    store.services().any(|service| {
+        let container = service.spec.task.as_ref().and_then(|task| task.container.as_ref());
+        service.spec.name == text
+            || *service.short_name == *text
+            || container.is_some_and(|container| container.name == text)
+    })
+}
+
 fn of<'a>(store: &'a Store, task: &'a Task) -> Named<'a> {
     let service = store.service(task.service);
     Named {
