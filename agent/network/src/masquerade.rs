@@ -14,6 +14,8 @@ use crate::view::{Balanced, Front};
 
 /// From where Linux picks ports for its programs, which services therefore avoid, to the last.
 pub(crate) const EPHEMERAL: RangeInclusive<u16> = 32_768..=65_535;
+/// The conntrack label of a masqueraded connection whose server has answered the handshake.
+pub(crate) const AGREED: u8 = 115;
 /// Fewer are too few for a node's connections to one server.
 const FEWEST: usize = 1024;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::masquerade::SourcePorts;
+use crate::masquerade::{AGREED, EPHEMERAL, SourcePorts};
 use crate::name::{Names, hardware_address};
 use crate::overlay;
 use crate::view::{Device, Family, Others, Range, View};
@@ -297,6 +297,8 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("    BETWEEN_NODES\n", between_nodes)
         .replace("    WITHOUT_NAMES\n", &without_names(view))
         .replace("NO_ADDRESS", no_address)
+        .replace("AGREED", &AGREED.to_string())
+        .replace("EPHEMERAL", &format!("{}-{}", EPHEMERAL.start(), EPHEMERAL.end()))
         .replace("ANCHOR", &anchor)
         .replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())

@@ -89,8 +89,8 @@ pub(super) const CHAINS: &str = r#"
     drop
   }
   chain handshake {
-    ct direction reply tcp flags & (syn | ack) == syn | ack ct label set 115
-    ct label 115 return
+    ct direction reply tcp flags & (syn | ack) == syn | ack ct label set AGREED
+    ct label AGREED return
     tcp flags & (syn | rst) != 0 return
     FAMILY saddr @subnets FAMILY daddr @subnets return
     ct direction original FAMILY saddr @subnets drop
@@ -121,7 +121,7 @@ pub(super) const CHAINS: &str = r#"
     oifname "ANCHOR" meta l4proto tcp reject with tcp reset
     oifname "ANCHOR" reject with UNREACHABLE
     FAMILY saddr @internal FAMILY saddr . FAMILY daddr != @same_network drop
-    FAMILY daddr @subnets ct status dnat tcp flags & (syn | rst) == 0 ct original proto-dst 32768-65535 reject with tcp reset
+    FAMILY daddr @subnets ct status dnat tcp flags & (syn | rst) == 0 ct original proto-dst EPHEMERAL reject with tcp reset
     FAMILY daddr @subnets ct status dnat accept
     FAMILY saddr . FAMILY daddr @same_network accept
     FAMILY daddr @subnets drop

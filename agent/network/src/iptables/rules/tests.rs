@@ -1,14 +1,16 @@
 //! Each file under `golden/` is the whole text for the state that its test builds, and can be given
 //! to `iptables-restore --noflush` (`ip6tables-restore` for the last) as it is.
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::super::change;
 use super::super::listing::Listing;
 use super::*;
 use crate::desired::Protocol;
-use crate::view::Balanced;
+use crate::masquerade::SourcePorts;
+use crate::overlay;
+use crate::view::{Balanced, Device, Front, Others};
 
 fn chains() -> Chains {
     Chains::new(&Names::new(""))
