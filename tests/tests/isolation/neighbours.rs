@@ -105,11 +105,9 @@ fn no_image_gets_the_tag_that_is_written_before_its_digest() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let [good, evil] = ["good", "evil"].map(|who| lab.image(who, json!({"User": who}), |_| {}));
     let about = |image: &str, what| lab.agent.must(&["image", "inspect", "-f", what, image]);
-    lab.agent.must(&["pull", &good]);
-    lab.agent.must(&["pull", &evil]);
     let pinned = about(&evil, "{{index .RepoDigests 0}}");
     let (_, digest) = pinned.trim().split_once('@').unwrap();
-    lab.agent.must(&["pull", &format!("{good}@{digest}")]);
+    lab.agent.must(&["pull", &format!("{good}:latest@{digest}")]);
     assert_eq!(about(&good, "{{.Config.User}}"), "good\n");
 }
 
@@ -117,8 +115,6 @@ fn no_image_gets_the_tag_that_is_written_before_its_digest() {
 fn a_task_keeps_its_files_when_another_image_gets_its_tag() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let newer = lab.image("newer", json!({"Env": ["IS=newer"]}), |_| {});
-    lab.agent.must(&["pull", &newer]);
-    lab.agent.must(&["pull", &lab.plain()]);
     deploy(&lab, "shop", "db", "pull_policy: never");
     lab.agent.must(&["exec", "db", "sh", "-c", "echo kept >/file"]);
     lab.agent.must(&["tag", &newer, &lab.plain()]);
