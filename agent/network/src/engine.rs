@@ -240,6 +240,7 @@ impl Engine {
         drop(proxy);
         applied.host.taken = self.tell_taken(&answering, &ports, &applied.led);
         applied.host.reserved = sysctl::reserved_ports();
+        applied.host.first_local_port = sysctl::first_local_port();
         let lacks_port = !ports.is_empty() || applied.host.dns.values().any(Option::is_none);
         applied.next_try = lacks_port.then(|| Instant::now() + TRY);
         let mut views = View::all(&answering, &marks, &applied.host);

@@ -29,21 +29,31 @@ pub(crate) struct SourcePorts {
     pub(crate) own: BTreeSet<(IpAddr, u16)>,
     /// Published ports that connections may have left by before.
     pub(crate) published: BTreeSet<(Protocol, u16)>,
+    /// All that a connection may have left by, one of the host's too.
+    pub(crate) possible: RangeInclusive<u16>,
 }
 
 impl Default for SourcePorts {
     fn default() -> Self {
-        Self { range: EPHEMERAL, own: BTreeSet::new(), published: BTreeSet::new() }
+        Self {
+            range: EPHEMERAL,
+            own: BTreeSet::new(),
+            published: BTreeSet::new(),
+            possible: EPHEMERAL,
+        }
     }
 }
 
 impl SourcePorts {
-    /// `reserved`: where the host's own services are.
+    /// `reserved`: where the host's own services are. `first_local`: from where its own connections leave.
     pub(crate) fn of(
         desired: &Desired,
         balanced: &[Balanced],
         reserved: &[RangeInclusive<u16>],
+        first_local: Option<u16>,
     ) -> Self {
+        let (first, last) = EPHEMERAL.into_inner();
+        let possible = first_local.map_or(first, |own| own.min(first))..=last;
         let ports = || desired.services.iter().flat_map(|service| &service.ports);
         let published = ports().filter(|port| EPHEMERAL.contains(&port.published));
         let published: BTreeSet<_> =
@@ -58,7 +68,7 @@ impl SourcePorts {
             }
             _ => None,
         });
-        Self { range: widest_beside(served.collect()), own: own.collect(), published }
+        Self { range: widest_beside(served.collect()), own: own.collect(), published, possible }
     }
 }
 
@@ -78,6 +88,15 @@ fn widest_beside(mut served: Vec<RangeInclusive<u16>>) -> RangeInclusive<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn connections_may_have_left_by_the_hosts_range_and_by_that_of_containers() {
+        let possible = |first| SourcePorts::of(&Desired::default(), &[], &[], first).possible;
+        assert_eq!(
+            [Some(1024), Some(50_000), None].map(possible),
+            [1024..=65_535, EPHEMERAL, EPHEMERAL]
+        );
+    }
 
     #[test]
     fn connections_leave_by_the_widest_range_where_nobody_serves() {

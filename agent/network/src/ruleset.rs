@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::masquerade::{AGREED, EPHEMERAL, SourcePorts};
+use crate::masquerade::{AGREED, SourcePorts};
 use crate::name::{Names, hardware_address};
 use crate::overlay;
 use crate::view::{Device, Family, Others, Range, View};
@@ -298,7 +298,10 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("    WITHOUT_NAMES\n", &without_names(view))
         .replace("NO_ADDRESS", no_address)
         .replace("AGREED", &AGREED.to_string())
-        .replace("EPHEMERAL", &format!("{}-{}", EPHEMERAL.start(), EPHEMERAL.end()))
+        .replace(
+            "EPHEMERAL",
+            &format!("{}-{}", view.source_ports.possible.start(), view.source_ports.possible.end()),
+        )
         .replace("ANCHOR", &anchor)
         .replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())

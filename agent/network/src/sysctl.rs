@@ -50,6 +50,15 @@ pub(crate) fn reserved_ports() -> Vec<RangeInclusive<u16>> {
     all.split(',').filter_map(range).collect()
 }
 
+/// The lowest port that the kernel gives to the connections of the host's programs, of IPv6 too.
+pub(crate) fn first_local_port() -> Option<u16> {
+    read(Path::new("/proc/sys/net/ipv4/ip_local_port_range"))
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
+}
+
 /// Turns routing on; whether it was off. What was before is kept in the state folder, for [`closed`] and
 /// [`restore_forwarding`]. A host that routes IPv6 takes no router's advertisements, unless it is told to: one that
 /// lives by them would lose its own way out.

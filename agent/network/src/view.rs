@@ -62,6 +62,8 @@ pub(crate) struct Host {
     pub(crate) idle: BTreeSet<OwnPort>,
     /// Ports that the host keeps for services of its own.
     pub(crate) reserved: Vec<RangeInclusive<u16>>,
+    /// The lowest port that its own connections get.
+    pub(crate) first_local_port: Option<u16>,
     /// Other nodes that do not answer.
     pub(crate) gone: BTreeSet<Ipv4Addr>,
     /// The largest packets that get to other nodes, where that is less than usual.
@@ -249,7 +251,8 @@ impl View {
         });
         let (networks, refused) = (ranges.collect(), refused.collect());
         let targets = others.as_ref().map(|_| targets(desired, address)).unwrap_or_default();
-        let source_ports = SourcePorts::of(desired, &balanced, &host.reserved);
+        let source_ports =
+            SourcePorts::of(desired, &balanced, &host.reserved, host.first_local_port);
         Self {
             family,
             networks,

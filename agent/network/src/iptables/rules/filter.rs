@@ -4,7 +4,7 @@ use super::{SENT_BY_A_PROGRAM, Writer};
 use crate::desired::Protocol;
 use crate::iptables::bytecode;
 use crate::iptables::chains::Table;
-use crate::masquerade::{AGREED, EPHEMERAL};
+use crate::masquerade::AGREED;
 use crate::overlay;
 use crate::view::{Device, Family, Others, Range};
 
@@ -265,7 +265,7 @@ impl Writer<'_> {
         for Range { subnet, .. } in self.view.networks.iter().filter(|network| network.internal) {
             self.add(Table::Filter, "NETWORKS", format!("-s {subnet} ! -d {subnet} -j DROP"));
         }
-        let (first, last) = EPHEMERAL.into_inner();
+        let (first, last) = self.view.source_ports.possible.clone().into_inner();
         let led = format!("-m conntrack --ctstate DNAT --ctorigdstport {first}:{last}");
         self.add(
             Table::Filter,
