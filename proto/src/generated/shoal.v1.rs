@@ -2169,7 +2169,7 @@ pub struct Task {
     /// Its slot has gone on with other files: nobody goes on from it.
     #[prost(bool, tag = "22")]
     pub spent: bool,
-    /// A global service's: it was stopped since its node is drained, which keeps its files.
+    /// A global service's: it was stopped since its node, which keeps its files, is drained or does not fit.
     #[prost(bool, tag = "23")]
     pub dormant: bool,
     /// Tasks whose namespaces or volumes it shares; given by the scheduler.

@@ -84,11 +84,12 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
     wanted
 }
 
-/// Stops the tasks of a slot whose node is drained, and says whether it is one: the node keeps their files until it is in
-/// service again.
+/// Stops the tasks of a slot whose node is drained or does not fit any more, and says whether it is one: the node keeps their
+/// files until it fits again.
 pub(super) fn put_by(
     store: &Store,
     service: &Service,
+    eligible: &Eligible<'_>,
     tasks: &[&Arc<Task>],
     context: &Context<'_>,
     changes: &mut Changes,
@@ -96,8 +97,7 @@ pub(super) fn put_by(
     let Some(node) = tasks.last().and_then(|task| store.node(task.only_node?)) else {
         return false;
     };
-    let is_drained = node.spec.availability() == NodeAvailability::Drain;
-    if !is_drained || files::holders(tasks).is_empty() {
+    if files::holders(tasks).is_empty() || eligible.fits(node, true) {
         return false;
     }
     for task in tasks.iter().filter(|task| !task.dormant && task.desired < TaskState::Remove) {

@@ -36,13 +36,15 @@ pub(super) fn reconcile(
         ServiceMode::Replicated(replicas) => replicated::wanted(store, replicas, &slots),
         _ => global::wanted(store, service, &slots),
     };
+    let eligible = std::cell::LazyCell::new(|| global::Eligible::of(store, service));
     let mut fences_fall = None;
     let mut resting = wanted.asleep.clone();
     for (slot, tasks) in &mut slots {
         let is_wanted = wanted.slots.contains_key(slot)
             || wanted.asleep.contains(slot)
             || is_done_there(store, service, tasks);
-        let is_dormant = !is_wanted && global::put_by(store, service, tasks, context, changes);
+        let is_dormant =
+            !is_wanted && global::put_by(store, service, &eligible, tasks, context, changes);
         if is_dormant && tasks.iter().all(|task| task.dormant) {
             resting.insert(*slot);
         }

@@ -346,7 +346,7 @@ pub struct Task {
     pub predecessors: Vec<Predecessor>,
     /// Its slot has gone on with other files: nobody goes on from it.
     pub spent: bool,
-    /// A global service's: it was stopped since its node is drained, which keeps its files.
+    /// A global service's: it was stopped since its node, which keeps its files, is drained or does not fit.
     pub dormant: bool,
     /// Tasks whose namespaces or volumes it shares, once scheduled.
     pub companions: Vec<Companion>,
