@@ -81,7 +81,7 @@ impl Entrance {
                 continue;
             }
             let parent = top.resolve(parent, OFlags::PATH, beneath(refused))?;
-            match mkdirat(&parent, name, Mode::from_raw_mode(0o755)) {
+            match mkdirat(&parent, name, Mode::from_raw_mode(0o777)) {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }

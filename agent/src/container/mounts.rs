@@ -248,7 +248,11 @@ pub(super) fn made_sources<'a>(
     all: &'a [Mount],
     spec: &ContainerSpec,
 ) -> Result<Sources<'a>, String> {
-    for mount in asked.iter().filter(|one| one.r#type() == MountType::Bind) {
+    let mut binds: Vec<&Mount> =
+        asked.iter().filter(|one| one.r#type() == MountType::Bind).collect();
+    // A link of the host's may lead to an outer one.
+    binds.sort_by_key(|one| Path::new(&one.source).components().count());
+    for mount in binds {
         let path = plain(PathBuf::from(&mount.source));
         // Before the sources are judged: what comes to be later may be a replica's.
         let Some(there) = path.ancestors().find(|one| one.exists()).filter(|one| *one != path)

@@ -200,6 +200,10 @@ impl<'a> Sources<'a> {
         let mut written = Written::default();
         for mount in self.all.iter().filter(|one| takes_links(one)) {
             let of_host = self.find(mount).ok().flatten();
+            // No file names the folder of an anonymous one, and an image may have a thousand.
+            if of_host.is_none() && mount.source.is_empty() {
+                continue;
+            }
             let mut parts = self.guarded_parts(mount);
             // It is kept from all that its root may not read.
             parts.extend((self.has_own_users && of_host.is_some()).then(PathBuf::new));
@@ -214,9 +218,8 @@ impl<'a> Sources<'a> {
                         .for_each(|part| *part = clean(&folder.join(&rest).join(&part)));
                     vec![folder]
                 }
-                // No file names the folder of an anonymous one.
-                (None, Some(name)) if !mount.source.is_empty() => node.volumes.folders_of(&name),
-                (None, _) => Vec::new(),
+                (None, Some(name)) => node.volumes.folders_of(&name),
+                (None, None) => Vec::new(),
             };
             let real = folders.iter().filter_map(|folder| folder.canonicalize().ok());
             let real = real.flat_map(|folder| self.with_inner(folder, &below, mount));
