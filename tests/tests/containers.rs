@@ -6,6 +6,7 @@ mod files;
 mod interrupted;
 mod kernel;
 mod output;
+mod restarts;
 
 use std::collections::BTreeSet;
 use std::fs;

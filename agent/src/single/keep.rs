@@ -208,18 +208,18 @@ async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Op
                 tokio::time::sleep(wait).await;
                 single.settings.lock().await
             };
-            let _settings = tokio::select! {
+            let settings = tokio::select! {
                 biased;
-                () = run.unwanted() => {
-                    // An agent before this one may have begun a run.
-                    singles.release(&single).await;
-                    singles.change_state(&single, |state| {
-                        state.set_status(ContainerStatus::Exited);
-                    });
-                    break;
-                }
-                settings = turn => settings,
+                () = run.unwanted() => None,
+                settings = turn => Some(settings),
             };
+            // Its policy may be another by now.
+            if settings.is_none() || !is_to_restart(&single.record(), &single.state(), &run) {
+                // An agent before this one may have begun a run.
+                singles.release(&single).await;
+                singles.change_state(&single, |state| state.set_status(ContainerStatus::Exited));
+                break;
+            }
             wait = (wait * 2).min(LAST_WAIT);
             singles.change_state(&single, |state| state.restart_count += 1);
             runs = singles.start_once(&single, None, Some(&run)).await.is_ok();

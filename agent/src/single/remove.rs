@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::v1::{PlaceContainerRequest, Removal};
+use shoal_proto::v1::{ContainerRecord, PlaceContainerRequest, Removal};
 
 use super::run::Ending;
 use super::{Single, SingleError, Singles, lock};
@@ -21,10 +21,14 @@ impl Singles {
         force: bool,
         volumes: bool,
     ) -> Result<(), SingleError> {
-        let removal = if volumes { Removal::WithVolumes } else { Removal::WithoutVolumes };
+        // What somebody has said is to stay does, also where `--rm` gets to the removal before him.
+        let mark = |record: &mut ContainerRecord| {
+            let stay = !volumes || record.removal() == Removal::WithoutVolumes;
+            record.set_removal(if stay { Removal::WithoutVolumes } else { Removal::WithVolumes });
+        };
         if force && single.record().stopping.is_some() {
             // If that stop is a restart's, no start follows.
-            self.change(single, |record| record.set_removal(removal));
+            self.change(single, mark);
             // That stop may have any time left. Where this fails, it is waited for.
             let _ = self.kill(single, nix::libc::SIGKILL).await;
         }
@@ -39,7 +43,7 @@ impl Singles {
             )));
         }
         // First of all, and the record goes last: an agent that begins meanwhile finds what is left to do in it.
-        self.change(single, |record| record.set_removal(removal));
+        self.change(single, mark);
         if single.is_up() {
             self.stop_now(single, Some(Duration::ZERO), None, Ending::Stop).await;
         }
@@ -48,6 +52,7 @@ impl Singles {
         crate::container::remove_layer(node, &single.id)
             .await
             .map_err(|error| failed("its files", error.to_string()))?;
+        let volumes = single.record().removal() == Removal::WithVolumes;
         crate::task::forget_files(node, &single.id, volumes).await;
         let record = {
             let mut is_forgotten = lock(&single.is_forgotten);

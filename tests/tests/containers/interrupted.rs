@@ -6,18 +6,18 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, Hook};
+use shoal_proto::v1::{ContainerRecord, ContainerStateInfo};
 use shoal_tests::{Agent, binary, skip, turn, until};
 
 use super::{inspect, start, state};
 
-fn spawn(agent: &Agent, args: &[&str]) -> Child {
+pub(super) fn spawn(agent: &Agent, args: &[&str]) -> Child {
     let mut command = Command::new(binary("ctl"));
     command.args(["--host", &format!("unix://{}", agent.socket().display())]).args(args);
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
 
-fn end(mut client: Child) {
+pub(super) fn end(mut client: Child) {
     client.kill().unwrap();
     client.wait().unwrap();
 }
@@ -475,61 +475,4 @@ fn a_removal_by_force_waits_for_no_stop() {
     }
     let starts = agent.must(&["events", "--since", "1h", "--until", "0s", "-f", "event=start"]);
     assert_eq!(starts.lines().count(), 2, "{starts}");
-}
-
-/// An agent whose container `web` is being started by its policy, for as long as `seen/held` is there.
-fn with_a_held_restart() -> Agent {
-    let mut agent = start();
-    let seen = agent.dir().join("seen");
-    let mount = format!("-v{}:/seen", seen.display());
-    let script = "until rm /seen/end; do sleep 0.1; done";
-    let create =
-        ["create", "--name=web", "--restart=always", &mount, "busybox", "sh", "-c", script];
-    let path = agent.dir().join("data/containers").join(agent.must(&create).trim());
-    agent.must(&["start", "web"]);
-    // Only the API gives a single container a hook.
-    agent.end("-9");
-    let mut record = ContainerRecord::decode(&*fs::read(&path).unwrap()).unwrap();
-    let hold = "touch /seen/held; while test -e /seen/held; do sleep 0.1; done";
-    let command = ["sh", "-c", hold].map(str::to_owned).to_vec();
-    let spec = record.config.as_mut().unwrap().spec.as_mut().unwrap();
-    spec.post_start.push(Hook { command, ..Hook::default() });
-    fs::write(path, record.encode_to_vec()).unwrap();
-    agent.restart();
-    fs::write(seen.join("end"), "").unwrap();
-    until("it is started again", || seen.join("held").exists(), |is_held| *is_held);
-    agent
-}
-
-#[test]
-fn what_is_changed_while_a_policy_starts_a_container_holds_for_that_run() {
-    let _turn = turn();
-    if skip() {
-        return;
-    }
-    let agent = with_a_held_restart();
-    let changes =
-        [["update", "--pids-limit", "77", "web"], ["network", "disconnect", "bridge", "web"]];
-    let changes = changes.map(|change| spawn(&agent, &change));
-    // Nothing tells that they wait.
-    std::thread::sleep(Duration::from_secs(1));
-    fs::remove_file(agent.dir().join("seen/held")).unwrap();
-    assert_eq!(changes.map(|mut change| change.wait().unwrap().success()), [true; 2]);
-    until("it runs", || state(&agent, "web"), |state| state == "running");
-    let script =
-        "ls /sys/class/net; cat /sys/fs/cgroup/pids.max || cat /sys/fs/cgroup/pids/pids.max";
-    assert_eq!(agent.must(&["exec", "web", "sh", "-c", script]), "lo\n77\n");
-}
-
-#[test]
-fn a_start_by_policy_that_hangs_ends_with_a_stop() {
-    let _turn = turn();
-    if skip() {
-        return;
-    }
-    let agent = with_a_held_restart();
-    let stop = spawn(&agent, &["stop", "-t", "0", "web"]);
-    until("it has ended", || state(&agent, "web"), |state| state == "exited");
-    end(stop);
-    agent.must(&["rm", "web"]);
 }

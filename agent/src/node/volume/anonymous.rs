@@ -149,7 +149,13 @@ impl Volumes {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             made => made?,
         }
-        fs::write(users.join(container), note)
+        if self.note(name, container).as_deref() == Some(note) {
+            return Ok(());
+        }
+        // Whole or not at all: an empty one, as a full disk leaves it, would take the volume along.
+        let partial = users.with_extension("new");
+        fs::write(&partial, note)?;
+        fs::rename(partial, users.join(container))
     }
 
     fn note(&self, name: &str, container: &str) -> Option<String> {
@@ -219,6 +225,21 @@ mod tests {
             ["/data", "/log"].map(|path| (Volumes::anonymous(&first, path), path.into()));
         assert_eq!(own, expected);
         assert_eq!(volumes.own(&first).unwrap().len(), 2, "it may run still");
+    }
+
+    #[test]
+    fn a_guest_that_could_not_be_noted_takes_no_volume_along() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
+        let [maker, guest] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
+        let name = Volumes::anonymous(&maker, "/data");
+        volumes.provide(&name, &Mount::default(), &maker).unwrap();
+        volumes.leave(&maker, false).unwrap();
+        symlink("/dev/full", volumes.folder(&name).join("users.new")).unwrap();
+        let by_name = Mount { source: name.clone(), ..Mount::default() };
+        volumes.note_user(&name, &guest, &by_name).unwrap_err();
+        volumes.leave(&guest, true).unwrap();
+        assert!(volumes.folder(&name).exists());
     }
 
     #[test]

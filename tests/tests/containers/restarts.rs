@@ -1,0 +1,108 @@
+//! What is asked of a container while it restarts.
+
+use std::fs;
+use std::time::Duration;
+
+use prost::Message;
+use shoal_proto::v1::{ContainerRecord, Hook};
+use shoal_tests::{Agent, skip, turn, until};
+
+use super::interrupted::{end, spawn};
+use super::{start, state};
+
+/// An agent whose container `web` is being started by its policy, for as long as `seen/held` is there.
+fn with_a_held_restart() -> Agent {
+    let mut agent = start();
+    let seen = agent.dir().join("seen");
+    let mount = format!("-v{}:/seen", seen.display());
+    let script = "until rm /seen/end; do sleep 0.1; done";
+    let create =
+        ["create", "--name=web", "--restart=always", &mount, "busybox", "sh", "-c", script];
+    let path = agent.dir().join("data/containers").join(agent.must(&create).trim());
+    agent.must(&["start", "web"]);
+    // Only the API gives a single container a hook.
+    agent.end("-9");
+    let mut record = ContainerRecord::decode(&*fs::read(&path).unwrap()).unwrap();
+    let hold =
+        "touch /seen/held; for _ in $(seq 900); do test -e /seen/held || break; sleep 0.1; done";
+    let command = ["sh", "-c", hold].map(str::to_owned).to_vec();
+    let spec = record.config.as_mut().unwrap().spec.as_mut().unwrap();
+    spec.post_start.push(Hook { command, ..Hook::default() });
+    fs::write(path, record.encode_to_vec()).unwrap();
+    agent.restart();
+    fs::write(seen.join("end"), "").unwrap();
+    until("it is started again", || seen.join("held").exists(), |is_held| *is_held);
+    agent
+}
+
+#[test]
+fn what_is_changed_while_a_policy_starts_a_container_holds_for_that_run() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = with_a_held_restart();
+    let changes =
+        [["update", "--pids-limit", "77", "web"], ["network", "disconnect", "bridge", "web"]];
+    let changes = changes.map(|change| spawn(&agent, &change));
+    // Nothing tells that they wait.
+    std::thread::sleep(Duration::from_secs(1));
+    fs::remove_file(agent.dir().join("seen/held")).unwrap();
+    assert_eq!(changes.map(|mut change| change.wait().unwrap().success()), [true; 2]);
+    until("it runs", || state(&agent, "web"), |state| state == "running");
+    let script =
+        "ls /sys/class/net; cat /sys/fs/cgroup/pids.max || cat /sys/fs/cgroup/pids/pids.max";
+    assert_eq!(agent.must(&["exec", "web", "sh", "-c", script]), "lo\n77\n");
+}
+
+#[test]
+fn a_start_by_policy_that_hangs_ends_with_a_stop() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = with_a_held_restart();
+    let stop = spawn(&agent, &["stop", "-t", "0", "web"]);
+    until("it has ended", || state(&agent, "web"), |state| state == "exited");
+    end(stop);
+    agent.must(&["rm", "web"]);
+}
+
+#[test]
+fn a_policy_that_is_taken_away_between_two_runs_starts_no_other() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    agent.must(&["run", "-d", "--name=web", "--restart=always", "busybox", "false"]);
+    let restarts = || {
+        agent.must(&["inspect", "-f", "{{.RestartCount}}", "web"]).trim().parse::<u32>().unwrap()
+    };
+    until("it waits for long", restarts, |count| *count >= 4);
+    until("it has ended", || state(&agent, "web"), |state| state == "restarting");
+    agent.must(&["update", "--restart=no", "web"]);
+    let before = restarts();
+    until("it is over", || state(&agent, "web"), |state| state == "exited");
+    assert_eq!(restarts(), before);
+}
+
+#[test]
+fn a_removal_without_volumes_keeps_them_while_a_restart_waits() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let script = "trap 'echo asked' TERM; echo ready; while :; do sleep 0.1; done";
+    let log = || agent.must(&["logs", "web"]);
+    for kept in 1..=3 {
+        agent.must(&["run", "-d", "--rm", "--name=web", "-v/data", "busybox", "sh", "-c", script]);
+        until("it is ready", log, |log| log.contains("ready"));
+        let restart = spawn(&agent, &["restart", "-t60", "web"]);
+        until("it is asked to end", log, |log| log.contains("asked"));
+        agent.must(&["rm", "-f", "web"]);
+        end(restart);
+        assert_eq!(agent.must(&["volume", "ls", "-q"]).lines().count(), kept);
+    }
+}
