@@ -30,8 +30,9 @@ impl Singles {
         };
         check(&config)?;
         container::check(self.node(), &spec, &image.config).map_err(SingleError::Invalid)?;
-        self.namespaces(&spec)?;
-        self.pin_namespaces(config.spec.get_or_insert_default());
+        let kept = config.spec.get_or_insert_default();
+        self.pin_namespaces(kept);
+        self.namespaces(kept)?;
         self.check_payloads(&spec)?;
         place::check(&config)?;
         network::check_ports(&config)?;

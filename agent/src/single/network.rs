@@ -67,7 +67,7 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), SingleError> {
 impl Singles {
     /// The namespaces that a description asks for.
     pub(super) fn namespaces(&self, spec: &ContainerSpec) -> Result<Namespaces, SingleError> {
-        let namespaces = container::namespaces(spec, |name| self.target_id(name))?;
+        let namespaces = container::namespaces(spec, |name| self.pinned(name))?;
         if let Namespace::Of(id) = &namespaces.ipc
             && let Some(other) = self.called(id)
         {
@@ -84,18 +84,37 @@ impl Singles {
     }
 
     /// Names the containers whose namespaces it shares by their ids, as Docker does: a name may be another's later. A service's
-    /// has a new id at each restart, and is kept by the service's full name and its slot.
+    /// has a new id at each restart, and is kept by the service's full name.
     pub(super) fn pin_namespaces(&self, spec: &mut ContainerSpec) {
+        let is_id_of = |id: &str, name: &str| {
+            name.ends_with(id)
+                || crate::task::find_by_id(self.node(), name).is_some_and(|one| one.id == id)
+        };
         for mode in [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode] {
             let Some(name) = mode.strip_prefix("container:") else { continue };
             *mode = match self.target(name) {
-                Ok(super::Target::Task(task)) if !name.ends_with(&task.id) => {
-                    format!("container:{}.{}", task.service_name, task.slot)
+                Ok(super::Target::Task(task)) if !is_id_of(&task.id, name) => {
+                    let slot = Some(format!(".{}", task.slot)).filter(|slot| name.ends_with(slot));
+                    format!("container:{}{}", task.service_name, slot.unwrap_or_default())
                 }
                 Ok(other) => format!("container:{}", other.id()),
                 Err(_) => continue,
             };
         }
+    }
+
+    /// The id of the container that was pinned so. Short names do not count: `db` would be any stack's.
+    fn pinned(&self, name: &str) -> Result<String, SingleError> {
+        if let Some(single) = self.called(name) {
+            return Ok(single.id.clone());
+        }
+        if let super::Target::Task(task) = self.target(name)?
+            && [&*task.id, &task.service_name, &format!("{}.{}", task.service_name, task.slot)]
+                .contains(&name)
+        {
+            return Ok(task.id);
+        }
+        Err(SingleError::Missing(name.to_owned()))
     }
 
     /// Opens the ports that it publishes; those that are left to the node are picked.

@@ -45,8 +45,4 @@ impl Singles {
             },
         }
     }
-
-    pub(crate) fn target_id(&self, text: &str) -> Result<String, SingleError> {
-        Ok(self.target(text)?.id().to_owned())
-    }
 }

@@ -101,6 +101,7 @@ async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
     let is_it =
         |image: &Image| platform.as_ref().is_none_or(|one| one.rank(&image.platform).is_some());
     let here = here.filter(is_it);
+    let is_new = here.is_none();
     let reference = || Reference::from_str(&name).map_err(rejected);
     match (pull, here) {
         (PullPolicy::Never, None) => {
@@ -123,7 +124,10 @@ async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
     let platform = platform.unwrap_or_else(Platform::host);
     let reference = reference()?;
     let image = node.images.pull(&reference, &platform, &logins, |_| {}).await.map_err(rejected)?;
-    node.images.adopt_tag(&reference).await.map_err(rejected)?;
+    // One that was here may have lost the tag to a newer one.
+    if is_new {
+        node.images.adopt_tag(&reference).await.map_err(rejected)?;
+    }
     Ok(image)
 }
 

@@ -85,8 +85,10 @@ fn no_container_enters_another_stacks_service_of_the_name_that_it_has_shared() {
     lab.agent.must(&["restart", "db"]);
     lab.agent.must(&["start", "-a", "tool"]);
     lab.agent.must(&["stack", "rm", "test"]);
-    deploy(&lab, "shop", "db", "");
-    assert_ne!(lab.ctl(&["start", "tool"]).code, 0);
+    for (stack, service) in [("shop", "db"), ("other", "test_db")] {
+        deploy(&lab, stack, service, "");
+        assert_ne!(lab.ctl(&["start", "tool"]).code, 0, "{service}");
+    }
 }
 
 #[test]
@@ -123,4 +125,29 @@ fn a_task_keeps_its_files_when_another_image_gets_its_tag() {
     assert_eq!(said(), "kept\n");
     lab.agent.must(&["service", "update", "--force", "shop_db"]);
     until("it has the newer image", said, |said| said == "newer\n");
+}
+
+#[test]
+fn a_further_task_of_an_older_image_does_not_take_the_tag_back() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    deploy(&lab, "shop", "db", "pull_policy: always");
+    let layer = lab.agent.file("empty.tar", &"\0".repeat(1024));
+    lab.agent.must(&["pull", &lab.offer("box", &json!({"User": "newer"}), layer.into())]);
+    lab.agent.must(&["service", "scale", "shop_db=2"]);
+    assert_eq!(
+        lab.agent.must(&["image", "inspect", "-f", "{{.Config.User}}", &lab.plain()]),
+        "newer\n"
+    );
+}
+
+#[test]
+fn a_global_service_finds_its_volumes_when_its_node_fits_again() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let global = "volumes: [/data], deploy: {mode: global}";
+    deploy(&lab, "shop", "db", global);
+    lab.agent.must(&["exec", "db", "touch", "/data/kept"]);
+    lab.agent.must(&["service", "update", "-d", "--constraint-add=node.role==worker", "shop_db"]);
+    until("it has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
+    deploy(&lab, "shop", "db", global);
+    assert_eq!(lab.agent.must(&["exec", "db", "ls", "/data"]), "kept\n");
 }
