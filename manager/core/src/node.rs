@@ -172,8 +172,9 @@ pub fn remove(
         return Err(NodeError::InUse { name });
     }
     for task in store.node_tasks(node.id) {
-        // What it has done is done: no other does it again.
-        match task.state() == TaskState::Complete && task.desired < TaskState::Shutdown {
+        // What has ended there has: only its policy has another do it again.
+        let has_ended = matches!(task.state(), TaskState::Complete | TaskState::Failed);
+        match has_ended && task.desired < TaskState::Shutdown {
             true => changes.update(context, Task { node: None, spent: true, ..(**task).clone() }),
             false => changes.delete(&Object::Task(task.clone())),
         }

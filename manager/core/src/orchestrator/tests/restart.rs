@@ -320,3 +320,21 @@ fn no_pause_is_longer_than_its_delay_when_the_clock_was_ahead() {
     let next = newest(&cluster, "web.1");
     assert_eq!(held_until(&cluster, next), Some(cluster.now + Duration::from_secs(10)));
 }
+
+#[test]
+fn one_try_is_one_also_when_its_node_is_removed() {
+    let mut cluster = Cluster::default();
+    let mut web = service(1, "web", 1);
+    let condition = RestartCondition::None.into();
+    task_spec_of(&mut web).restart = Some(RestartPolicy { condition, ..RestartPolicy::default() });
+    cluster.put(web);
+    reconcile(&mut cluster);
+    act(&mut cluster, "place");
+    act(&mut cluster, "failed web.1");
+    let gone = (**cluster.store.nodes().next().unwrap()).clone();
+    cluster
+        .commit(|store, context, changes| node::remove(store, &gone, true, context, changes))
+        .unwrap();
+    reconcile(&mut cluster);
+    assert_eq!(picture(&cluster), "1:failed");
+}
