@@ -47,12 +47,17 @@ impl<'a> Hosts<'a> {
     }
 }
 
+/// Whether its slot is wanted, and not only kept for its files.
+fn is_in_service(task: &Task) -> bool {
+    task.desired < TaskState::Remove && !task.dormant
+}
+
 /// A slot whose task has ended is where that was until the next has a place, which mostly is the same.
 fn hosts(store: &Store, service: &str) -> BTreeSet<NodeId> {
     let Some(service) = store.service_by_name(service) else { return BTreeSet::new() };
     let mut hosts = BTreeSet::new();
     let mut last = BTreeMap::new();
-    for task in store.service_tasks(service.id).filter(|task| task.desired < TaskState::Remove) {
+    for task in store.service_tasks(service.id).filter(|task| is_in_service(task)) {
         let Some(node) = task.node.or(task.only_node) else { continue };
         if task.is_live() {
             hosts.insert(node);
@@ -77,7 +82,7 @@ fn rank(one: &Task, share: Share) -> Option<u8> {
     match (share, one.state()) {
         // One that is about to go, or may never run, is no companion while there is a better one.
         (Share::Namespaces, _) => one.is_live().then(|| u8::from(one.desired == Running)),
-        (Share::Volumes, _) if one.desired >= TaskState::Remove => None,
+        (Share::Volumes, _) if !is_in_service(one) => None,
         (Share::Volumes, Starting | Running) => Some(2),
         (Share::Volumes, _) if one.is_live() => Some(1),
         // What it had is there until the next of its slot has it.
@@ -137,9 +142,8 @@ fn heir<'a>(store: &'a Store, task: &Task, of: &Companion) -> Option<&'a Arc<Tas
 /// still to be made.
 fn has_slot(store: &Store, service: &Service, slot: Slot) -> bool {
     // Nobody knows whether the node of a global service's task comes back, and nothing takes its place.
-    let is_kept = |one: &&Arc<Task>| {
-        one.desired < TaskState::Remove && !(service.is_global() && store.is_lost(one))
-    };
+    let is_kept =
+        |one: &&Arc<Task>| is_in_service(one) && !(service.is_global() && store.is_lost(one));
     let kept = store.service_tasks(service.id).filter(is_kept);
     let slots: BTreeSet<Slot> = kept.map(|one| one.slot).collect();
     let is_to_come = match service.mode() {

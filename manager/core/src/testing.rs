@@ -125,6 +125,9 @@ impl Cluster {
     pub(crate) fn report(&mut self, task: TaskId, state: TaskState) -> Vec<Event> {
         let since = Some(timestamp(self.now));
         let mut status = TaskStatus { state: state.into(), since, ..TaskStatus::default() };
+        if let Some(before) = self.store.task(task).map(|task| &task.status) {
+            (status.container_id, status.lineage) = (before.container_id.clone(), before.lineage);
+        }
         if state == TaskState::Running {
             status.set_health(shoal_proto::v1::Health::Healthy);
         }

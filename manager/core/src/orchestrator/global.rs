@@ -85,7 +85,7 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
 }
 
 /// Stops the tasks of a slot whose node is drained or does not fit any more, and says whether it is one: the node keeps their
-/// files until it fits again.
+/// files in case it fits again.
 pub(super) fn put_by(
     store: &Store,
     service: &Service,
@@ -97,7 +97,7 @@ pub(super) fn put_by(
     let Some(node) = tasks.last().and_then(|task| store.node(task.only_node?)) else {
         return false;
     };
-    if files::holders(tasks).is_empty() || eligible.fits(node, true) {
+    if eligible.fits(node, true) || files::holders(tasks).is_empty() {
         return false;
     }
     for task in tasks.iter().filter(|task| !task.dormant && task.desired < TaskState::Remove) {

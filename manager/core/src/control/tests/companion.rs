@@ -6,15 +6,15 @@ use std::time::Duration;
 use shoal_proto::time::proto_duration;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    GlobalMode, NodeAvailability, ReplicatedJobMode, RestartCondition, RestartPolicy, ServiceMode,
-    TaskState, UpdateConfig, UpdateOrder, VolumesFrom,
+    GlobalMode, NodeAvailability, Placement, ReplicatedJobMode, RestartCondition, RestartPolicy,
+    ServiceMode, TaskState, UpdateConfig, UpdateOrder, VolumesFrom,
 };
 use shoal_proto::{NodeId, TaskId};
 
 use super::{Leader, replicas, set_image};
 use crate::lookup;
 use crate::orchestrator::counts;
-use crate::store::{Node, Task};
+use crate::store::{Change, Node, Task};
 use crate::testing::{Lcg, declared, stack_spec};
 
 fn spec() -> shoal_proto::v1::StackSpec {
@@ -345,5 +345,37 @@ fn whatever_happens_they_come_together_again() {
         leader.settle();
         leader.assert_as_wanted(&format!("seed {seed}"));
         assert_together(&leader, &format!("seed {seed}"));
+    }
+}
+
+#[test]
+fn nobody_stays_beside_what_a_node_only_keeps() {
+    for (mut spec, other) in [(spec(), "vpn"), (with_volumes(), "data")] {
+        let mut leader = Leader::new(3);
+        declared(&mut spec, other).mode =
+            Some(ServiceMode { mode: Some(Mode::Global(GlobalMode {})) });
+        leader.deploy(&spec);
+        leader.settle();
+        let node = newest(&leader, "t_app.1").node.expect("it runs");
+        let task = newest(&leader, &format!("t_{other}.1"));
+        let mut status = task.status.clone();
+        (status.container_id, status.lineage) = (task.id.to_string(), task.meta.created_version);
+        let events = leader.cluster.apply(vec![Change::Report { task: task.id, status }]);
+        leader.control.observe(&leader.cluster.store, &events);
+        let placement =
+            Placement { constraints: vec![format!("node.id!={node}")], ..Placement::default() };
+        declared(&mut spec, other).task.get_or_insert_default().placement = Some(placement);
+        leader.deploy(&spec);
+        leader.settle();
+        assert!(!hosts(&leader, "t_app").0.contains(&node), "{other}");
+        let is_kept =
+            |leader: &Leader| leader.cluster.store.node_tasks(node).any(|task| task.dormant);
+        assert!(is_kept(&leader), "{other}");
+
+        let task = declared(&mut spec, other).task.get_or_insert_default();
+        task.container.get_or_insert_default().image = "newer".to_owned();
+        leader.deploy(&spec);
+        leader.settle();
+        assert!(is_kept(&leader), "{other} is updated");
     }
 }
