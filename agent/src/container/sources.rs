@@ -179,7 +179,11 @@ impl<'a> Sources<'a> {
         if !outer.recursive.is_empty() || !outer.subpath.is_empty() {
             return vec![PathBuf::new()];
         }
-        let others = self.all.iter().filter(|one| one.target != outer.target);
+        // Targets are clean, and their text is compared far faster than their parts.
+        let others = self
+            .all
+            .iter()
+            .filter(|one| one.target != outer.target && one.target.starts_with(&outer.target));
         let further = self.files.iter().chain(&self.left_out).map(PathBuf::as_path);
         let places = others.map(|one| Path::new(&one.target)).chain(further);
         places
