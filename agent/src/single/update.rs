@@ -3,7 +3,8 @@
 use shoal_proto::v1::{ContainerLimits, ContainerStatus, UpdateContainerRequest};
 use shoal_runtime::spec::{self, ContainerOptions};
 
-use super::{Single, SingleError, Singles, create};
+use super::run::Ending;
+use super::{Single, SingleError, Singles, create, keep};
 use crate::container::{self, blocking};
 
 impl Singles {
@@ -31,6 +32,14 @@ impl Singles {
             config.restart = restart;
             config.spec.get_or_insert_default().limits = limits;
         });
+        // Its wait for the next run may be long.
+        let (state, run) = (single.state(), single.run());
+        if state.status() == ContainerStatus::Restarting
+            && !keep::is_to_restart(&single.record(), &state, &run)
+        {
+            run.end(Ending::Stop);
+            single.until(|_| !single.is_up()).await;
+        }
         self.note(single, "update", &[]);
         Ok(())
     }

@@ -85,6 +85,7 @@ fn a_policy_that_is_taken_away_between_two_runs_starts_no_other() {
     let before = restarts();
     until("it is over", || state(&agent, "web"), |state| state == "exited");
     assert_eq!(restarts(), before);
+    agent.ends(1, &["start", "-a", "web"]);
 }
 
 #[test]
