@@ -65,6 +65,11 @@ fn a_node_whose_disk_is_full_says_so_and_gets_nothing_new() {
     cluster.workers.push(worker);
     cluster.until_whole();
     let manager = &cluster.managers[0];
+    manager.must(&["node", "update", "--availability=pause", "m1"]);
+    let db = ["--name=db", "--init", "--mount=type=volume,target=/data", "busybox", "sleep", "600"];
+    manager.must(&[&["service", "create"], &db[..]].concat());
+    manager.must(&["exec", "db", "touch", "/data/kept"]);
+    manager.must(&["node", "update", "--availability=active", "m1"]);
     let filler = cluster.workers[0].dir().join("data/filler");
     // As far as it goes.
     let _ = std::fs::write(&filler, vec![1; 64 << 20]);
@@ -77,8 +82,14 @@ fn a_node_whose_disk_is_full_says_so_and_gets_nothing_new() {
     assert!(known.contains("free in") && known.contains("free some space"), "{known}");
     cluster.deploy(manager, 2);
     until_places(&cluster, "all is elsewhere", &[("m1", 2)]);
+    let _ = manager.ctl(&["exec", "db", "kill", "1"]);
+    let tasks = || manager.must(&["service", "ps", "--no-trunc", "db"]);
+    until("who has volumes there waits", tasks, |tasks| tasks.contains("its volumes are on w1"));
     std::fs::remove_file(&filler).unwrap();
     until("it has room again", row, |row| row.contains("Ready ") && !row.contains("full"));
+    let files = || manager.ctl(&["exec", "db", "ls", "/data"]).stdout;
+    until("it has them again", files, |files| files == "kept\n");
+    manager.must(&["service", "rm", "db"]);
     manager.must(&["service", "scale", "app_web=4"]);
     until_places(&cluster, "it gets some", &[("m1", 2), ("w1", 2)]);
     manager.must(&["stack", "rm", "app"]);

@@ -7,7 +7,7 @@
 //! container is made: whose they were, the managers see by its `lineage`.
 
 use shoal_image::Image;
-use shoal_proto::v1::{Predecessor, Task, TaskState, TaskStatus};
+use shoal_proto::v1::{Mount, MountType, Predecessor, Task, TaskState, TaskStatus};
 
 use crate::container;
 use crate::node::Node;
@@ -21,6 +21,8 @@ pub(super) struct Inheritance {
     pub(super) lineage: u64,
     /// Why there is no writable layer to go on with where there could have been one.
     pub(super) afresh: &'static str,
+    /// As [`TaskStatus::has_anonymous_volumes`].
+    pub(super) has_anonymous_volumes: bool,
 }
 
 /// Hands over the files of the first lineage that is here and that nobody is writing to. Others stay as they are: the slot
@@ -62,7 +64,10 @@ pub(super) async fn take_over(
         let handed_over = handed_over.map_err(std::io::Error::from).flatten();
         handed_over.map_err(|error| format!("the volumes of {older}: {error}"))?;
     }
-    set_aside(node, task, image).await?;
+    let mounts = container::wanted(&super::described(node, task)?, &image.config)?;
+    let has_anonymous_volumes =
+        mounts.iter().any(|one| one.r#type() == MountType::Volume && one.source.is_empty());
+    set_aside(node, task, mounts).await?;
     let mut goes_on = false;
     let mut had_layer = false;
     for older in &ended {
@@ -91,12 +96,11 @@ pub(super) async fn take_over(
         Some(_) => "new files: the ones before are gone",
     };
     let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
-    Ok(Inheritance { lineage: lineage.unwrap_or(own), afresh })
+    Ok(Inheritance { lineage: lineage.unwrap_or(own), afresh, has_anonymous_volumes })
 }
 
 /// Marks the volumes that a task only keeps for a rollback: its own spec and image have no place for them.
-async fn set_aside(node: &Node, task: &Task, image: &Image) -> Result<(), String> {
-    let mounts = container::wanted(&super::described(node, task)?, &image.config)?;
+async fn set_aside(node: &Node, task: &Task, mounts: Vec<Mount>) -> Result<(), String> {
     let (node, id) = (node.clone(), task.id.clone());
     let marked = tokio::task::spawn_blocking(move || {
         let mounted =

@@ -173,6 +173,7 @@ impl Worker {
         // From here on the files are this one's, whatever becomes of it.
         self.status.afresh = inherited.afresh.to_owned();
         self.status.lineage = inherited.lineage;
+        self.status.has_anonymous_volumes = inherited.has_anonymous_volumes;
         self.status.container_id.clone_from(&self.task.id);
         self.keep();
         let pid = container::start(&self.node, &self.task, &self.networks, prepared, &self.desired)

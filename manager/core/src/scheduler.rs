@@ -149,6 +149,9 @@ impl Pass<'_> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) {
+        if let Some(reason) = kind.waits_for_home(self.store, task) {
+            return Self::hold(task, reason, context, changes);
+        }
         let mut reason = match kind.find((self.store, &self.added), task, self.loads, context.now) {
             Ok(index) => return self.assign(kind, index, task, context, changes),
             Err(reason) => reason,
@@ -167,8 +170,12 @@ impl Pass<'_> {
             self.added.push(room.promised);
             reason = room.words;
         }
+        Self::hold(task, reason, context, changes);
+    }
+
+    fn hold(task: &Task, reason: String, context: &Context<'_>, changes: &mut Changes) {
         if reason != task.status.error {
-            let mut held = (**task).clone();
+            let mut held = task.clone();
             held.status.message = "waits for a node".to_owned();
             held.status.error = reason;
             changes.update(context, held);

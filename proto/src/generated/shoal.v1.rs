@@ -2072,6 +2072,10 @@ pub struct TaskStatus {
     /// of the first. Set with container_id.
     #[prost(uint64, tag = "12")]
     pub lineage: u64,
+    /// It mounts volumes without a name, such as its image's: the next of its slot finds them on
+    /// this node alone. Set with container_id.
+    #[prost(bool, tag = "13")]
+    pub has_anonymous_volumes: bool,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";

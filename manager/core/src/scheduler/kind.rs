@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use shoal_proto::v1::{PlacementStrategy, PortSpec, TaskSpec, TaskState};
+use shoal_proto::v1::{
+    NodeAvailability, NodeState, PlacementStrategy, PortSpec, TaskSpec, TaskState,
+};
 use shoal_proto::{NodeId, ServiceId};
 
 use super::filter::{self, Refusal};
@@ -193,7 +195,10 @@ impl Kind {
         let was_refused = earlier().max_by_key(|one| one.order())?.state() == TaskState::Rejected;
         let has_files = earlier().any(|one| one.had_container());
         earlier().filter(|last| last.had_container() || !has_files).find_map(|last| {
-            if last.moving || last.makes_room() || last.spec.placement != task.spec.placement {
+            // Other preferences are not worth a volume.
+            let is_placed_anew =
+                last.spec.placement != task.spec.placement && !last.status.has_anonymous_volumes;
+            if last.moving || last.makes_room() || is_placed_anew {
                 return None;
             }
             let index = loads.index_of(last.node?)?;
@@ -202,6 +207,21 @@ impl Kind {
             let handed_over = self.handed_over(store, task, load.node.id);
             let fits = filter::refusal(self, task, load, handed_over.as_ref()).is_none();
             (fits && !refuses).then_some(index)
+        })
+    }
+
+    /// Why the task goes nowhere for now: the node with its slot's volumes without a name is in trouble. That passes, and any
+    /// container can fill a disk.
+    pub(super) fn waits_for_home(&self, store: &Store, task: &Task) -> Option<String> {
+        let last = store.task(task.predecessors.first()?.task)?;
+        let node = store.node(last.node?)?;
+        let (name, trouble) = (&node.spec.name, node.trouble()?);
+        let is_bound = last.status.has_anonymous_volumes && !last.moving && !last.makes_room();
+        let is_in_service = node.status.state() == NodeState::Ready
+            && node.spec.availability() == NodeAvailability::Active;
+        let may_stay = task.only_node.is_none() && self.rules.broken(node).is_none();
+        (is_bound && is_in_service && may_stay).then(|| {
+            format!("its volumes are on {name}, which is in trouble ({trouble}); pause that node to begin with new ones")
         })
     }
 

@@ -409,4 +409,25 @@ fn the_next_attempt_goes_where_the_last_has_left_its_files() {
     assert_ne!(place(&down), Some(2), "it is down");
     assert_ne!(place(&|_, _, next| reserve(next, 5_000_000_000, 0)), Some(2), "it has no room");
     assert_ne!(place(&|_, failed, _| failed.moving = true), Some(2), "it was sent away");
+    for has_volumes in [false, true] {
+        let with_full_disk = |availability| {
+            place(&|cluster, failed, _| {
+                let mut full = node(2);
+                full.status.trouble = "disk full".to_owned();
+                full.spec.set_availability(availability);
+                cluster.put(full);
+                failed.status.has_anonymous_volumes = has_volumes;
+            })
+        };
+        assert_eq!(with_full_disk(NodeAvailability::Active).is_none(), has_volumes);
+        assert!(with_full_disk(NodeAvailability::Pause).is_some());
+        let with_a_further_rule = place(&|_, failed, next| {
+            failed.status.has_anonymous_volumes = has_volumes;
+            std::sync::Arc::make_mut(&mut next.spec)
+                .placement
+                .get_or_insert_default()
+                .max_replicas_per_node = 9;
+        });
+        assert_eq!(with_a_further_rule == Some(2), has_volumes);
+    }
 }
