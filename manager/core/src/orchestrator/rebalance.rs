@@ -75,7 +75,7 @@ fn is_at_rest(store: &Store, service: &Service) -> bool {
             && task.spec_version == service.spec_version
             && !task.moving
             && !store.is_lost(task);
-        if !is_settled {
+        if !is_settled || task.status.has_anonymous_volumes {
             return false;
         }
         running += 1;

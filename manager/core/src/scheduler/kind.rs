@@ -220,9 +220,8 @@ impl Kind {
         let is_in_service = node.status.state() == NodeState::Ready
             && node.spec.availability() == NodeAvailability::Active;
         let may_stay = task.only_node.is_none() && self.rules.broken(node).is_none();
-        (is_bound && is_in_service && may_stay).then(|| {
-            format!("its volumes are on {name}, which is in trouble ({trouble}); pause that node to begin with new ones")
-        })
+        (is_bound && is_in_service && may_stay)
+            .then(|| format!("its volumes are on {name}, which is in trouble ({trouble})"))
     }
 
     fn only(
