@@ -97,6 +97,8 @@ pub(crate) enum Files {
         pid: libc::pid_t,
         /// Its mount namespace: the number may come to mean another process.
         namespace: u64,
+        /// When that process began: the number of a namespace that has ended is given out again too.
+        born: u64,
         /// Its root, without what is mounted in it.
         bare_root: PathBuf,
     },
@@ -109,8 +111,21 @@ impl Files {
     pub(crate) fn of(pid: u32, dir: &Path) -> Option<Self> {
         let pid = pid as libc::pid_t;
         let bare_root = dir.join(shim::BARE_ROOT);
-        Some(Self::Running { pid, namespace: mount_namespace(pid).ok()?, bare_root })
+        Some(Self::Running {
+            pid,
+            namespace: mount_namespace(pid).ok()?,
+            born: birth(pid)?,
+            bare_root,
+        })
     }
+}
+
+/// In ticks since the boot (proc_pid_stat(5), `starttime`).
+fn birth(pid: libc::pid_t) -> Option<u64> {
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    // Its name, which comes before, may be anything.
+    let fields = stat.rsplit(|byte| *byte == b')').next()?;
+    str::from_utf8(fields).ok()?.split_whitespace().nth(19)?.parse().ok()
 }
 
 fn mount_namespace(pid: libc::pid_t) -> io::Result<u64> {
@@ -250,11 +265,11 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
     let mut kept = None;
     let mut user = None;
     match files {
-        Files::Running { pid, namespace, bare_root } => {
+        Files::Running { pid, namespace, born, bare_root } => {
             // Before it is seen that the container is the same: then so is its shim.
             let opened = bare.then(|| fs::File::open(bare_root));
             let users = sys::namespace_of(pid, "user");
-            let mounts = sys::namespace_of(pid, "mnt").ok();
+            let mounts = sys::namespace_of(pid, "mnt").ok().filter(|_| birth(*pid) == Some(*born));
             let Some(mounts) = mounts.filter(|found| inode(found).ok() == Some(*namespace)) else {
                 return Err("it has just ended; try again".to_owned());
             };

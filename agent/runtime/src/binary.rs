@@ -70,13 +70,18 @@ impl Binary {
     }
 
     /// Runs it with the copies of its libraries. Its own first argument is its path then, whose last name is a shim's.
-    pub(crate) fn command(&self) -> Command {
-        let Some(loader) = &self.loader else { return Command::new(self.path()) };
-        // The loader reads it when the descriptors that it was started by are closed.
-        let folder = format!("/proc/{}/fd/{}", std::process::id(), self.mount.as_raw_fd());
-        let mut command = Command::new(Path::new(&folder).join(loader));
-        command.args(["--library-path", &folder, &format!("{folder}/{NAME}")]);
-        command
+    /// Its standard output is their folder, and its to replace.
+    pub(crate) fn command(&self) -> io::Result<Command> {
+        // Not a descriptor of this process, which may end while the loader reads, and whose pid is anybody's then.
+        const FOLDER: &str = "/proc/self/fd/1";
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let first = self.loader.as_deref().unwrap_or(NAME.as_ref());
+        let mut command = Command::new(Path::new(FOLDER).join(first));
+        command.stdout(openat(&self.mount, ".", flags, Mode::empty())?);
+        if self.loader.is_some() {
+            command.args(["--library-path", FOLDER, &format!("{FOLDER}/{NAME}")]);
+        }
+        Ok(command)
     }
 
     /// What to execute, with the host's libraries: for what no container sees.

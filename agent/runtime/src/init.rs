@@ -22,7 +22,6 @@ pub(crate) mod user;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
@@ -32,7 +31,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use crate::plan::Plan;
 use crate::root::Root;
 use crate::shim::user_namespace::UserNamespace;
-use crate::shim::{Settings, mount_lock};
+use crate::shim::{Joined, Settings, mount_lock};
 use crate::sys::{self, Successor};
 use nesting::Nesting;
 use process::{Crossing, ExecFailure, NOT_EXECUTABLE, Prepared};
@@ -57,12 +56,13 @@ pub(crate) fn run(
     words: OwnedFd,
     (mut setting_up, report): (UnixStream, OwnedFd),
     user: Option<UserNamespace>,
+    joined: Joined,
     successor: Option<Successor>,
 ) -> ! {
     sys::set_name(c"init");
     sys::set_command_line("init");
     let (mut words, mut report) = (File::from(words), File::from(report));
-    let (prepared, terminal) = match prepare(settings, &setting_up, user, successor.is_some()) {
+    let (prepared, terminal) = match prepare(settings, &setting_up, user, joined) {
         Ok(prepared) => prepared,
         Err(message) => fail(&mut setting_up, FAILED, &message),
     };
@@ -104,7 +104,7 @@ fn prepare(
     settings: &Settings,
     report: &UnixStream,
     user: Option<UserNamespace>,
-    joins_processes: bool,
+    mut joined: Joined,
 ) -> Result<(Prepared, Option<OwnedFd>), String> {
     let say = |what: &'static str| move |error: nix::Error| format!("{what}: {error}");
     let dir = &settings.dir;
@@ -117,13 +117,12 @@ fn prepare(
     if plan.cgroup_namespace {
         unshare(CloneFlags::CLONE_NEWCGROUP).map_err(say("new cgroup namespace"))?;
     }
-    let processes = match joins_processes {
-        true => Some(open_namespace(&settings.pid_namespace)?),
-        false => None,
-    };
-    for namespace in &plan.join {
-        setns(open_namespace(namespace)?, CloneFlags::empty())
-            .map_err(|error| format!("enter {}: {error}", namespace.display()))?;
+    let processes = joined.pids.as_ref().map(File::try_clone).transpose();
+    let processes = processes.map_err(|error| format!("hold the other pid namespace: {error}"))?;
+    let joins_processes = processes.is_some();
+    for namespace in joined.entered.drain(..) {
+        setns(namespace, CloneFlags::empty())
+            .map_err(say("enter another container's namespace"))?;
     }
     for namespace in user.iter().flat_map(|user| &user.others) {
         setns(namespace, CloneFlags::empty()).map_err(say("enter a namespace of its own"))?;
@@ -134,14 +133,8 @@ fn prepare(
     if let Some(domain) = plan.spec.domainname() {
         sys::set_domain_name(domain).map_err(|error| format!("set the domain name: {error}"))?;
     }
-    let number = processes.as_ref().map(File::metadata).transpose();
-    let number = number.map_err(|error| format!("look at the other pid namespace: {error}"))?;
-    let (root, nesting) = mounts::set_up(
-        dir,
-        &plan,
-        user.as_ref().map(|user| user.user.as_fd()),
-        number.map(|found| found.ino()),
-    )?;
+    let (root, nesting) =
+        mounts::set_up(dir, &plan, user.as_ref().map(|user| user.user.as_fd()), joined)?;
     let host = Root::own().map_err(|error| format!("open the host's root: {error}"))?;
     // Another's /proc may be write-protected, and does not show this process.
     set_sysctls(if joins_processes { &host } else { &root }, &plan)?;
@@ -188,10 +181,6 @@ fn hand_over_root(shim: &UnixStream) -> std::io::Result<()> {
     let bare = sys::clone_mount(Path::new("/"), false)?;
     sys::restrict_mount(bare.as_fd(), MsFlags::MS_NODEV, false)?;
     sys::send_descriptor(shim, ROOT, bare.as_fd())
-}
-
-fn open_namespace(file: &Path) -> Result<File, String> {
-    File::open(file).map_err(|error| format!("open {}: {error}", file.display()))
 }
 
 /// Makes this process root of a user namespace, and nobody outside. The handle is the namespace's

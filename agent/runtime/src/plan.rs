@@ -67,12 +67,6 @@ pub(crate) struct Plan {
     pub(crate) init: bool,
     /// A terminal as standard input, output and error.
     pub(crate) terminal: bool,
-    /// Namespaces of others to join: their files.
-    pub(crate) join: Vec<PathBuf>,
-    /// The mount namespace of the container whose shared memory it has; none: its own, or the host's.
-    pub(crate) shared_memory: Option<PathBuf>,
-    /// The mount namespace of the container whose processes it shares.
-    pub(crate) processes: Option<PathBuf>,
     /// Users and groups are those of a user namespace; none: the host's.
     pub(crate) ids: Option<IdRange>,
     /// See its own cgroup as the topmost.

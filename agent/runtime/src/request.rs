@@ -132,10 +132,10 @@ pub struct Created {
 pub struct NamespaceFile(pub(crate) File);
 
 impl NamespaceFile {
-    /// Where every process of the host's finds it as long as this is held.
+    /// Where this process finds it as long as this is held.
     #[must_use]
     pub fn path(&self) -> PathBuf {
-        PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd()))
+        PathBuf::from(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
     }
 }
 

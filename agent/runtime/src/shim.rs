@@ -6,6 +6,7 @@
 
 mod client;
 mod exec;
+mod joined;
 mod keeper;
 pub(crate) mod mount_lock;
 mod relay;
@@ -32,6 +33,7 @@ use crate::layer::{self, Mounted};
 use crate::log::sink::Sink;
 use crate::protocol;
 use crate::sys::{self, End, Forked, Process, Successor};
+pub(crate) use joined::Joined;
 use keeper::Keeper;
 use relay::{Relay, Streams, Token};
 use server::Asking;
@@ -80,8 +82,9 @@ pub(crate) fn run_if_asked() {
     // It stands by from here on; the agent may end without ever needing it.
     let Ok((_, message)) = protocol::read_frame(&mut agent) else { sys::exit_now(0) };
     let Some(settings) = Settings::decode(&message) else { sys::exit_now(2) };
+    let Ok(joined) = Joined::receive(&agent) else { sys::exit_now(2) };
     sys::set_command_line(&format!("{NAME} {}", settings.dir.display()));
-    let failed = match Shim::create(&settings) {
+    let failed = match Shim::create(&settings, joined) {
         Ok((shim, pid)) => {
             // An agent that died meanwhile finds the container when it starts again.
             let _ = protocol::reply(&mut agent, protocol::OK, &pid.to_le_bytes());
@@ -126,7 +129,7 @@ struct Shim<'a> {
 }
 
 impl<'a> Shim<'a> {
-    fn create(settings: &'a Settings) -> Result<(Self, libc::pid_t), String> {
+    fn create(settings: &'a Settings, joined: Joined) -> Result<(Self, libc::pid_t), String> {
         let say = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
         let say_nix = |what: &'static str| move |error: nix::Error| format!("{what}: {error}");
         sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).map_err(say("become a reaper"))?;
@@ -158,22 +161,18 @@ impl<'a> Shim<'a> {
             }
             None => None,
         };
-        let mut successor = None;
-        match settings.pid_namespace.as_os_str() {
-            path if path.is_empty() => namespaces |= libc::CLONE_NEWPID as u64,
-            path if path == "/" => {}
-            _ => successor = Some(Successor::expect().map_err(say("expect the command"))?),
-        }
+        let successor = joined.pids.is_some().then(Successor::expect).transpose();
+        let successor = successor.map_err(say("expect the command"))?;
         let forked = sys::clone3(namespaces, cgroup.as_ref().map(AsFd::as_fd));
         let init = match forked.map_err(say("new namespaces"))? {
             Forked::Child => {
                 drop((words, report, outcome, outer, listener, cgroup, signals, sink, layer));
                 inner.take_over();
-                init::run(settings, words_in, (report_out, outcome_out), user, successor)
+                init::run(settings, words_in, (report_out, outcome_out), user, joined, successor)
             }
             Forked::Parent(pid) => Process::find(pid).map_err(say("hold the container's init"))?,
         };
-        drop((words_in, report_out, outcome_out, inner, user));
+        drop((words_in, report_out, outcome_out, inner, user, joined));
         let mut relay = Relay::new(outer, Some(sink)).map_err(say_nix("set up a pipe"))?;
         relay.input_once = settings.streams.stdin_once;
         let mut shim = Self {
@@ -316,7 +315,7 @@ impl<'a> Shim<'a> {
     fn finish(mut self, end: End) {
         drop((self.keeper.take(), self.bare_root.take()));
         // In a pid namespace of its own the kernel has ended the others. The agent does it too, where one runs.
-        if !self.settings.pid_namespace.as_os_str().is_empty() {
+        if self.settings.namespaces & libc::CLONE_NEWPID as u64 == 0 {
             let _ = self.settings.kill_all(self.kill.as_ref());
         }
         let exit = exit_status(end, oom_kills(&self.settings.oom_file) > 0);

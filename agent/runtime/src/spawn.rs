@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::binary::Binary;
 use crate::error::RuntimeError;
 use crate::protocol;
-use crate::shim::{self, Settings};
+use crate::shim::{self, Joined, Settings};
 
 /// Set-up of one container takes milliseconds; a shim that has not answered by then is stuck.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -41,19 +41,25 @@ impl Spawner {
     }
 
     /// Hands a shim its settings, and waits until it has the container set up; returns init's pid.
-    pub(crate) fn run(self: &Arc<Self>, settings: &Settings) -> Result<u32, RuntimeError> {
+    pub(crate) fn run(
+        self: &Arc<Self>,
+        settings: &Settings,
+        joined: &Joined,
+    ) -> Result<u32, RuntimeError> {
         self.busy.fetch_add(1, Ordering::Relaxed);
-        let made = self.try_run(settings);
+        let made = self.try_run(settings, joined);
         if self.busy.fetch_sub(1, Ordering::Relaxed) == 1 {
             self.stand_by();
         }
         made
     }
 
-    fn try_run(&self, settings: &Settings) -> Result<u32, RuntimeError> {
+    fn try_run(&self, settings: &Settings, joined: &Joined) -> Result<u32, RuntimeError> {
         let system = |what: &'static str| move |source| RuntimeError::System { what, source };
         let request = protocol::frame(protocol::OK, &settings.encode());
-        let ask = |mut shim: UnixStream| shim.write_all(&request).map(|()| shim);
+        let ask = |mut shim: UnixStream| {
+            shim.write_all(&request).and_then(|()| joined.send(&shim)).map(|()| shim)
+        };
         let asked = self.take_spare().and_then(|spare| ask(spare).ok());
         let mut shim = match asked {
             Some(shim) => shim,
@@ -95,13 +101,13 @@ impl Spawner {
         let mut child = self
             .binary
             .command()
+            .map_err(system("open the shim's program"))?
             .arg0(shim::NAME)
             // Room for the name that `ps` shows: the container's folder.
             .arg(" ".repeat(shim::MOST_TITLE))
             .env_clear()
             .current_dir("/")
             .stdin(Stdio::from(OwnedFd::from(shim)))
-            .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .map_err(system("start the shim"))?;

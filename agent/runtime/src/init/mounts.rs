@@ -30,6 +30,7 @@ use super::nesting::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_im
 use super::{hooks, image, ownership, processes, propagation, shared_memory};
 use crate::plan::{IdRange, Plan, Rootfs};
 use crate::root::{Root, is_procfs};
+use crate::shim::Joined;
 use crate::spec::is_shared_memory;
 use crate::sys::{attach_mount, clone_mount, clone_opened, map_owners, restrict_mount};
 
@@ -50,13 +51,12 @@ const REPLACEABLE: [&str; 8] = [
     "/proc/uptime",
 ];
 
-/// Mounts everything below the container's folder; returns the root that it is to have, and its mounts. `joined` is the number of
-/// the pid namespace, when that is another container's.
+/// Mounts everything below the container's folder; returns the root that it is to have, and its mounts.
 pub(super) fn set_up(
     dir: &Path,
     plan: &Plan,
     user: Option<BorrowedFd<'_>>,
-    joined: Option<u64>,
+    joined: Joined,
 ) -> Result<(Root, Nesting), String> {
     let say = |entry: &Mount, error: io::Error| {
         let target = entry.destination().display();
@@ -76,14 +76,15 @@ pub(super) fn set_up(
             clone_source(entry)
         };
         let is_procfs = entry.typ().as_deref() == Some("proc");
-        let tree = match (&plan.shared_memory, &plan.processes, joined) {
+        let tree = match (&joined.shared_memory, &joined.processes, &joined.pids) {
             (Some(mounts), ..) if is_shared_memory(entry) => Some(shared_memory::of(mounts)),
-            (_, Some(mounts), Some(joined)) if is_procfs => Some(processes::of(mounts, joined)),
+            (_, Some(mounts), Some(pids)) if is_procfs => Some(processes::of(mounts, pids)),
             _ => options.is_bind(entry).then(copy),
         };
         tree.transpose().map_err(|error| say(entry, error))
     });
     let mut trees: Vec<Option<OwnedFd>> = trees.collect::<Result<_, _>>()?;
+    drop(joined);
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)
         .map_err(|error| format!("make mounts private: {error}"))?;
     let at = dir.join("rootfs");

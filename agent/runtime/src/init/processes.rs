@@ -1,6 +1,7 @@
 //! The /proc of another container, which comes with its pid namespace. One of that namespace can only be mounted
 //! from within, where a process that still has the host's rights must not be ([`super::process::Crossing`]).
 
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
@@ -13,8 +14,9 @@ use super::shared_memory::within;
 use crate::root::{Root, is_procfs};
 use crate::sys;
 
-/// To be mounted here. `mounts` is that container's mount namespace, `processes` the number of its pid namespace.
-pub(super) fn of(mounts: &Path, processes: u64) -> io::Result<OwnedFd> {
+/// To be mounted here. `mounts` is that container's mount namespace, `pids` its pid namespace.
+pub(super) fn of(mounts: &File, pids: &File) -> io::Result<OwnedFd> {
+    let processes = rustix::fs::fstat(pids)?.st_ino;
     within(mounts, || find(processes))
 }
 

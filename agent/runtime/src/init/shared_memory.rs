@@ -15,14 +15,14 @@ use crate::sys;
 /// Its /dev/shm, to be mounted here. It is looked for in that container's mount namespace, beneath the
 /// root of this and through no link: the root of its processes (/proc/PID/root) is theirs to choose, with
 /// a link to any folder of the host's in it.
-pub(super) fn of(namespace: &Path) -> io::Result<OwnedFd> {
+pub(super) fn of(namespace: &File) -> io::Result<OwnedFd> {
     within(namespace, find)
 }
 
 /// Looks for something in another mount namespace.
-pub(super) fn within<T>(namespace: &Path, find: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+pub(super) fn within<T>(namespace: &File, find: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let own = File::open("/proc/self/ns/mnt")?;
-    setns(File::open(namespace)?, CloneFlags::CLONE_NEWNS)?;
+    setns(namespace, CloneFlags::CLONE_NEWNS)?;
     let found = find();
     setns(own, CloneFlags::CLONE_NEWNS)?;
     found

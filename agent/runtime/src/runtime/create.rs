@@ -18,7 +18,7 @@ use crate::request::{
     ContainerState, CreateRequest, Created, Namespace, NamespaceFile, Namespaces, Seccomp,
 };
 use crate::seccomp::{self, Program};
-use crate::shim::{Settings, StreamSettings};
+use crate::shim::{Joined, Settings, StreamSettings};
 use crate::{apparmor, sys};
 
 /// For a container that is just starting, whose processes another is to be among.
@@ -67,33 +67,30 @@ impl Runtime {
             fs::write(&path, parent).map_err(RuntimeError::io("write", &path))?;
         }
         let group = self.shared.cgroups.create(id, parent, limits)?;
-        // Until the container is in them.
-        let mut held = Vec::new();
-        let settings = self.settings(dir, &group, &request, &mut held)?;
+        let joined = self.joined(&request)?;
+        let settings = Self::settings(dir, &group, &request);
         crate::init::hooks::write_bundle(dir, &request.spec).map_err(RuntimeError::Setup)?;
-        let plan = self.plan(request, &mut held)?;
+        let plan = self.plan(request)?;
         let path = Plan::path(dir);
         let text = serde_json::to_vec(&plan)
             .map_err(|error| RuntimeError::Invalid(format!("the container's plan: {error}")))?;
         fs::write(&path, text).map_err(RuntimeError::io("write", &path))?;
         self.make_way(&settings.layer)?;
-        let pid = self.shared.spawner.run(&settings)?;
+        let pid = self.shared.spawner.run(&settings, &joined)?;
         Ok(Created { pid, netns: self.namespace(id, "net")? })
     }
 
-    fn settings(
-        &self,
-        dir: &Path,
-        group: &Group,
-        request: &CreateRequest,
-        held: &mut Vec<NamespaceFile>,
-    ) -> Result<Settings, RuntimeError> {
+    fn settings(dir: &Path, group: &Group, request: &CreateRequest) -> Settings {
         let Namespaces { network, pid, ipc, uts, .. } = &request.namespaces;
-        let made =
-            [(network, libc::CLONE_NEWNET), (ipc, libc::CLONE_NEWIPC), (uts, libc::CLONE_NEWUTS)];
+        let made = [
+            (network, libc::CLONE_NEWNET),
+            (ipc, libc::CLONE_NEWIPC),
+            (uts, libc::CLONE_NEWUTS),
+            (pid, libc::CLONE_NEWPID),
+        ];
         let own = made.iter().filter(|(namespace, _)| **namespace == Namespace::Private);
         let log = &request.log;
-        Ok(Settings {
+        Settings {
             dir: dir.to_owned(),
             log: log.path.clone(),
             log_size: log.max_size,
@@ -104,22 +101,13 @@ impl Runtime {
                 stdin: request.streams.stdin,
                 stdin_once: request.streams.stdin_once,
             },
-            pid_namespace: match pid {
-                Namespace::Private => PathBuf::new(),
-                Namespace::Host => PathBuf::from("/"),
-                Namespace::Of(other) => {
-                    check_visitor(request.capabilities)?;
-                    self.wait_for_start(other)?;
-                    self.hold(held, other, "pid")?
-                }
-            },
             namespaces: own.fold(libc::CLONE_NEWNS as u64, |set, (_, flag)| set | *flag as u64),
             oom_file: group.oom_file().unwrap_or_default(),
             cgroup: group.v2().unwrap_or_default(),
             layer: layer::of(&request.rootfs).to_owned(),
             tasks: group.tasks_files(),
             ids: request.namespaces.user,
-        })
+        }
     }
 
     /// Both may have been started at the same time.
@@ -141,17 +129,28 @@ impl Runtime {
         })
     }
 
-    /// Opens a namespace of another container's; returns where the new one finds it.
-    fn hold(
-        &self,
-        held: &mut Vec<NamespaceFile>,
-        id: &str,
-        kind: &str,
-    ) -> Result<PathBuf, RuntimeError> {
-        let namespace = self.namespace(id, kind)?;
-        let path = namespace.path();
-        held.push(namespace);
-        Ok(path)
+    /// Opens the namespaces of other containers that a new one shares.
+    fn joined(&self, request: &CreateRequest) -> Result<Joined, RuntimeError> {
+        let Namespaces { network, pid, ipc, uts, cgroup, user } = &request.namespaces;
+        if let Namespace::Of(other) = pid {
+            check_visitor(request.capabilities)?;
+            self.wait_for_start(other)?;
+        }
+        let open = |shared: &Namespace, kind| match shared {
+            Namespace::Of(other) => self.namespace(other, kind).map(|opened| Some(opened.0)),
+            Namespace::Private | Namespace::Host => Ok(None),
+        };
+        let (pids, network) = (open(pid, "pid")?, open(network, "net")?);
+        if let (Some(network), None) = (&network, user) {
+            check_owner_of_network(network, request.capabilities)?;
+        }
+        let entered = [network, open(ipc, "ipc")?, open(uts, "uts")?, open(cgroup, "cgroup")?];
+        Ok(Joined {
+            entered: entered.into_iter().flatten().collect(),
+            pids,
+            processes: open(pid, "mnt")?,
+            shared_memory: open(ipc, "mnt")?,
+        })
     }
 
     /// The network namespace of a container, which must run.
@@ -181,11 +180,7 @@ impl Runtime {
         }
     }
 
-    fn plan(
-        &self,
-        request: CreateRequest,
-        held: &mut Vec<NamespaceFile>,
-    ) -> Result<Plan, RuntimeError> {
+    fn plan(&self, request: CreateRequest) -> Result<Plan, RuntimeError> {
         let cgroup_v1 = match self.cgroup_mode() {
             CgroupMode::V2 => Vec::new(),
             CgroupMode::V1 | CgroupMode::Hybrid => {
@@ -202,26 +197,6 @@ impl Runtime {
             Seccomp::Unconfined => None,
             Seccomp::Profile(text) => seccomp::program(text, request.capabilities)?,
         };
-        let Namespaces { network, pid, ipc, uts, cgroup, .. } = &request.namespaces;
-        let mut join = Vec::new();
-        if let Namespace::Of(other) = network {
-            let network = self.namespace(other, "net")?;
-            if request.namespaces.user.is_none() {
-                check_owner_of_network(&network, request.capabilities)?;
-            }
-            join.push(network.path());
-            held.push(network);
-        }
-        for (namespace, kind) in [(ipc, "ipc"), (uts, "uts"), (cgroup, "cgroup")] {
-            if let Namespace::Of(other) = namespace {
-                join.push(self.hold(held, other, kind)?);
-            }
-        }
-        let mut mounts_of = |shared: &Namespace| match shared {
-            Namespace::Of(other) => self.hold(held, other, "mnt").map(Some),
-            Namespace::Private | Namespace::Host => Ok(None),
-        };
-        let (shared_memory, processes) = (mounts_of(ipc)?, mounts_of(pid)?);
         Ok(Plan {
             spec: request.spec,
             rootfs: request.rootfs,
@@ -233,11 +208,8 @@ impl Runtime {
             cgroup_v1,
             init: request.init,
             terminal: request.streams.terminal,
-            join,
-            shared_memory,
-            processes,
             ids: request.namespaces.user,
-            cgroup_namespace: *cgroup == Namespace::Private,
+            cgroup_namespace: request.namespaces.cgroup == Namespace::Private,
             apparmor: apparmor::profile(request.apparmor),
             label: request.label,
         })
@@ -270,9 +242,9 @@ fn check_visitor(capabilities: u64) -> Result<(), RuntimeError> {
 
 /// A network that a user namespace owns is theirs outside who have the number of its maker (user_namespaces(7)), and a
 /// container's root can take any.
-fn check_owner_of_network(network: &NamespaceFile, capabilities: u64) -> Result<(), RuntimeError> {
+fn check_owner_of_network(network: &fs::File, capabilities: u64) -> Result<(), RuntimeError> {
     let what = "find out whose a network is";
-    let is_hosts = sys::is_of_own_users(&network.0);
+    let is_hosts = sys::is_of_own_users(network);
     let is_hosts = is_hosts.map_err(|source| RuntimeError::System { what, source })?;
     match is_hosts || CapabilitySet::from_bits_retain(capabilities).contains(CapabilitySet::NET_ADMIN) {
         true => Ok(()),

@@ -42,9 +42,7 @@ pub(crate) struct Settings {
     /// Fields of the journal's entries; empty: no journal.
     pub(crate) journal: String,
     pub(crate) streams: StreamSettings,
-    /// The pid namespace to make init in; empty: a new one, `/` stands for the host's.
-    pub(crate) pid_namespace: PathBuf,
-    /// Which other namespaces to make, as clone flags.
+    /// Which namespaces to make, as clone flags.
     pub(crate) namespaces: u64,
     /// Counts processes killed for want of memory.
     pub(crate) oom_file: PathBuf,
@@ -124,7 +122,6 @@ impl Settings {
             self.log_files.to_string().into(),
             self.journal.replace('\0', " ").into(),
             self.streams.to_arg().into(),
-            self.pid_namespace.clone().into(),
             self.namespaces.to_string().into(),
             self.oom_file.clone().into(),
             ids.unwrap_or_default().into(),
@@ -147,7 +144,6 @@ impl Settings {
         let log_files = args.next()?.to_str()?.parse().ok()?;
         let journal = args.next()?.into_string().ok()?;
         let streams = StreamSettings::from_arg(args.next()?.to_str()?);
-        let pid_namespace = args.next()?.into();
         let namespaces = args.next()?.to_str()?.parse().ok()?;
         let oom_file = args.next()?.into();
         let ids = args.next()?.into_string().ok()?;
@@ -166,7 +162,6 @@ impl Settings {
             log_files,
             journal,
             streams,
-            pid_namespace,
             namespaces,
             oom_file,
             ids,
@@ -190,7 +185,6 @@ mod tests {
             log_files: 3,
             journal: "NAME=box\n".to_owned(),
             streams: StreamSettings { terminal: false, stdin: true, stdin_once: true },
-            pid_namespace: "/proc/7/ns/pid".into(),
             namespaces: 1 << 40,
             oom_file: "/sys/events".into(),
             ids: Some(IdRange { uid: 100_000, gid: 200_000, count: 65_536 }),
