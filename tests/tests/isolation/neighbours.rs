@@ -151,3 +151,22 @@ fn a_global_service_finds_its_volumes_when_its_node_fits_again() {
     deploy(&lab, "shop", "db", global);
     assert_eq!(lab.agent.must(&["exec", "db", "ls", "/data"]), "kept\n");
 }
+
+/// The agent may end at any moment, and a login take its pid.
+#[test]
+fn no_shim_is_sent_to_the_agents_pid() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    lab.start("db", &["--ipc=shareable"], &["sleep", "600"]);
+    let shared = ["--pid=container:db", "--ipc=container:db", "--network=container:db"];
+    lab.start("tool", &shared, &["sleep", "600"]);
+    let of_agent = format!("/proc/{}/fd", lab.agent.pid());
+    for (folder, file) in
+        [("/proc".into(), "cmdline"), (lab.agent.dir().join("run/containers"), "plan.json")]
+    {
+        let entries = std::fs::read_dir(folder).unwrap().flatten();
+        let texts: Vec<_> =
+            entries.filter_map(|one| std::fs::read_to_string(one.path().join(file)).ok()).collect();
+        assert!(!texts.is_empty());
+        assert_eq!(texts.iter().find(|text| text.contains(&of_agent)), None);
+    }
+}

@@ -7,7 +7,7 @@ use shoal_proto::v1::{ClusterSpec, ClusterState, TaskState};
 
 use super::{Memory, picture, reconcile_with};
 use crate::orchestrator::rebalance;
-use crate::store::{Meta, Task};
+use crate::store::{Change, Meta, Task};
 use crate::testing::{Cluster, node, placed, service, task};
 
 /// Service web with so many tasks on each node.
@@ -112,5 +112,19 @@ fn what_was_mended_once_is_mended_again() {
         let last = (**last.expect("one")).clone();
         cluster.put(placed(last, to, TaskState::Running));
         cluster.now += Duration::from_secs(20);
+    }
+}
+
+#[test]
+fn nobody_is_moved_away_from_volumes_without_a_name() {
+    for has_volumes in [false, true] {
+        let mut cluster = uneven(true, &[4, 0]);
+        let reports = cluster.store.tasks().map(|task| {
+            let mut status = task.status.clone();
+            status.has_anonymous_volumes = has_volumes;
+            Change::Report { task: task.id, status }
+        });
+        cluster.apply(reports.collect());
+        assert_eq!(moved(&mut cluster, &mut Memory::default()), usize::from(!has_volumes));
     }
 }
