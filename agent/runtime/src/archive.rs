@@ -101,6 +101,8 @@ pub(crate) enum Files {
         born: u64,
         /// Its root, without what is mounted in it.
         bare_root: PathBuf,
+        /// What that is: its path goes by the pid of the shim, which the container may outlive.
+        root_identity: Option<(u64, u64)>,
     },
     /// Mounted at the folder, where nobody else sees it.
     Stopped(StoppedFiles, PathBuf),
@@ -111,13 +113,19 @@ impl Files {
     pub(crate) fn of(pid: u32, dir: &Path) -> Option<Self> {
         let pid = pid as libc::pid_t;
         let bare_root = dir.join(shim::BARE_ROOT);
+        let root_identity = identity(fs::metadata(&bare_root));
         Some(Self::Running {
             pid,
             namespace: mount_namespace(pid).ok()?,
             born: birth(pid)?,
+            root_identity,
             bare_root,
         })
     }
+}
+
+fn identity(found: io::Result<fs::Metadata>) -> Option<(u64, u64)> {
+    found.ok().map(|found| (found.dev(), found.ino()))
 }
 
 /// In ticks since the boot (proc_pid_stat(5), `starttime`).
@@ -265,8 +273,8 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
     let mut kept = None;
     let mut user = None;
     match files {
-        Files::Running { pid, namespace, born, bare_root } => {
-            // Before it is seen that the container is the same: then so is its shim.
+        Files::Running { pid, namespace, born, bare_root, root_identity } => {
+            // Before it is seen that the container is the same: then no other has its root's device.
             let opened = bare.then(|| fs::File::open(bare_root));
             let users = sys::namespace_of(pid, "user");
             let mounts = sys::namespace_of(pid, "mnt").ok().filter(|_| birth(*pid) == Some(*born));
@@ -274,6 +282,12 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
                 return Err("it has just ended; try again".to_owned());
             };
             kept = opened.transpose().map_err(words)?;
+            let is_its = |root: &fs::File| {
+                root_identity.is_some() && identity(root.metadata()) == *root_identity
+            };
+            if !kept.as_ref().is_none_or(is_its) {
+                return Err("its shim has just ended".to_owned());
+            }
             // A kernel may have none.
             let own = sys::namespace_of("self", "user").and_then(|own| inode(&own)).ok();
             if own.is_some() {
