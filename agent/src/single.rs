@@ -6,6 +6,7 @@ mod connect;
 mod create;
 mod history;
 mod keep;
+mod lasting;
 mod name;
 mod network;
 mod payloads;
@@ -88,6 +89,8 @@ pub(crate) struct Single {
     record: Mutex<ContainerRecord>,
     /// Held while its record is brought to the disk; set once that is gone for good.
     is_forgotten: Mutex<bool>,
+    /// Held while it is written for good, so that the newest is the last.
+    lasting: Mutex<()>,
     /// Tells those who wait of each change of its state.
     changed: watch::Sender<u64>,
     /// Held while it is being started, stopped or removed.
@@ -108,6 +111,7 @@ impl Single {
             id: record.id.clone(),
             record: Mutex::new(record),
             is_forgotten: Mutex::new(false),
+            lasting: Mutex::default(),
             changed: watch::Sender::new(0),
             busy: tokio::sync::Mutex::default(),
             settings: tokio::sync::Mutex::default(),

@@ -107,6 +107,15 @@ impl Records {
         file::replace(&self.dir.join(name), |file| file.write_all(bytes))
     }
 
+    /// Waits until the disk has what was saved last. Fine when there is none.
+    pub(crate) fn sync(&self, name: &str) -> io::Result<()> {
+        match fs::File::open(self.dir.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            file => file?.sync_all()?,
+        }
+        fs::File::open(&self.dir)?.sync_all()
+    }
+
     /// The newest; none when there is none. One that can't be read is as one that a power cut has emptied.
     pub(crate) fn read(&self, name: &str) -> Option<Vec<u8>> {
         [&self.spare, &self.dir].into_iter().find_map(|dir| match fs::read(dir.join(name)) {

@@ -47,6 +47,7 @@ impl Singles {
             self.change(single, |record| move_to(record, &before));
             self.apply_network().await;
         }
+        self.keep_for_good(single).await;
         rewired
     }
 
@@ -97,6 +98,7 @@ impl Singles {
         if let Err(error) = self.rewire(single, &record).await {
             tracing::warn!(container.id = single.id, %error, "it may lack a way out");
         }
+        self.keep_for_good(single).await;
         Ok(())
     }
 

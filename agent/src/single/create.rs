@@ -99,28 +99,10 @@ impl Singles {
             return Err(SingleError::Failed(error));
         }
         self.note(&single, "create", &[]);
-        let record = single.record();
-        if !record.config.as_ref().is_some_and(|config| config.auto_remove) {
-            // Not on the way of the start: a disk takes its time.
-            let (this, single) = (self.clone(), single.clone());
-            tokio::task::spawn_blocking(move || this.keep_for_good(&single, &record));
-        }
+        // Not on the way of the start: a disk takes its time.
+        let (this, made) = (self.clone(), single.clone());
+        tokio::spawn(async move { this.keep_for_good(&made).await });
         Ok(single)
-    }
-
-    fn keep_for_good(&self, single: &Single, record: &ContainerRecord) {
-        // Not locked meanwhile: its start would wait for the disk.
-        let is_forgotten = || *lock(&single.is_forgotten);
-        if !is_forgotten()
-            && let Err(error) = self.shared.store.save_for_good(record)
-        {
-            tracing::warn!(container.id = record.id, %error, "a power cut would lose the container");
-        }
-        if is_forgotten()
-            && let Err(error) = self.shared.store.remove(&record.id)
-        {
-            tracing::warn!(container.id = record.id, %error, "the next agent will find it again");
-        }
     }
 
     pub(super) fn is_taken(&self, name: &str) -> bool {
@@ -181,6 +163,7 @@ impl Singles {
         self.note(single, "rename", &[("oldName", format!("/{old}"))]);
         self.apply_network().await;
         self.shared.placing.notify_one();
+        self.keep_for_good(single).await;
         Ok(())
     }
 }

@@ -101,6 +101,9 @@ impl Singles {
         })?;
         self.change_state(single, |state| state.restart_count = 0);
         keep::spawn(self, single);
+        if was_stopped {
+            self.keep_stop_for_good(single).await;
+        }
         Ok(console)
     }
 

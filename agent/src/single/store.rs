@@ -1,10 +1,10 @@
-//! Records on disk: a file each. Beside it is one as it was when the container was made, which a power
+//! Records on disk: a file each. Beside it is one as it was when somebody last changed the container, which a power
 //! cut does not touch.
 
 use std::io;
 
 use prost::Message;
-use shoal_proto::v1::{ContainerRecord, ContainerStatus};
+use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus};
 
 use crate::container::UNKNOWN_END;
 use crate::node::Records;
@@ -53,7 +53,9 @@ impl Store {
 
     /// What a power cut leaves of it. Waits for the disk.
     pub(super) fn save_for_good(&self, record: &ContainerRecord) -> io::Result<()> {
-        self.made.save_for_good(&record.id, &record.encode_to_vec())
+        self.made.save_for_good(&record.id, &record.encode_to_vec())?;
+        // An older one there would go before it.
+        self.newest.sync(&record.id)
     }
 
     pub(super) fn remove(&self, id: &str) -> io::Result<()> {
@@ -71,7 +73,10 @@ fn read(records: &Records, name: &str) -> Option<ContainerRecord> {
 /// Its last state is not known, and it does not run.
 fn as_lost(mut record: ContainerRecord) -> ContainerRecord {
     let made_at = record.created_at;
-    let state = record.state.get_or_insert_default();
+    (record.attached, record.restarting, record.stopping, record.ended) =
+        (false, false, None, None);
+    record.address.clear();
+    let state = record.state.insert(ContainerStateInfo::default());
     state.set_status(ContainerStatus::Exited);
     state.exit_code = UNKNOWN_END;
     state.error = "its state was lost when its host lost power".to_owned();

@@ -107,3 +107,23 @@ fn a_removal_without_volumes_keeps_them_while_a_restart_waits() {
         assert_eq!(agent.must(&["volume", "ls", "-q"]).lines().count(), kept);
     }
 }
+
+#[test]
+fn what_was_said_of_a_container_outlasts_a_power_cut_that_empties_its_record() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = start();
+    let run = ["run", "-d", "--name=web", "--restart=unless-stopped", "busybox", "sleep", "600"];
+    let record = agent.dir().join("data/containers").join(agent.must(&run).trim());
+    agent.must(&["network", "disconnect", "bridge", "web"]);
+    agent.must(&["rename", "web", "apart"]);
+    agent.must(&["stop", "-t0", "apart"]);
+    agent.end("-9");
+    fs::write(record, "").unwrap();
+    agent.restart();
+    assert_eq!(state(&agent, "apart"), "exited");
+    agent.must(&["start", "apart"]);
+    assert_eq!(agent.must(&["exec", "apart", "ls", "/sys/class/net"]), "lo\n");
+}
