@@ -6,7 +6,8 @@ cd "$(dirname "$0")/.."
 
 need_to_build
 need nft nftables iptables iptables ip iproute2 busybox busybox-static curl curl \
-    docker-registry docker-registry openssl openssl zstd zstd strace strace nsenter util-linux faketime faketime
+    docker-registry docker-registry openssl openssl zstd zstd strace strace nsenter util-linux faketime faketime \
+    mkfs.ext4 e2fsprogs mkfs.xfs xfsprogs mkfs.btrfs btrfs-progs
 # What fingers know is compared with the real one. Where there is a systemd, its package would start it, and change the
 # host's firewall.
 [ -d /run/systemd/system ] || (need dockerd docker.io podman podman skopeo skopeo) || say "there is no Docker: nothing is compared with it"

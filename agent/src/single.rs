@@ -89,8 +89,8 @@ pub(crate) struct Single {
     record: Mutex<ContainerRecord>,
     /// Held while its record is brought to the disk; set once that is gone for good.
     is_forgotten: Mutex<bool>,
-    /// Held while it is written for good, so that the newest is the last.
-    lasting: Mutex<()>,
+    /// Held while it is written for good, so that the newest is the last; set when that was not done in full.
+    is_behind: Mutex<bool>,
     /// Tells those who wait of each change of its state.
     changed: watch::Sender<u64>,
     /// Held while it is being started, stopped or removed.
@@ -111,7 +111,7 @@ impl Single {
             id: record.id.clone(),
             record: Mutex::new(record),
             is_forgotten: Mutex::new(false),
-            lasting: Mutex::default(),
+            is_behind: Mutex::default(),
             changed: watch::Sender::new(0),
             busy: tokio::sync::Mutex::default(),
             settings: tokio::sync::Mutex::default(),

@@ -10,6 +10,7 @@ use std::time::SystemTime;
 
 use serde_json::Value;
 
+use crate::disk::Disk;
 use crate::{Host, Relay, binary, busybox_root, for_containers, hello_tar, until};
 
 /// Agents that have imported an image, by its name: their sockets.
@@ -30,6 +31,8 @@ pub struct Agent {
     process: Option<Child>,
     /// A disk of its own.
     mounted: Option<String>,
+    /// The same with blocks.
+    disk: Option<Disk>,
     /// Further flags of each start.
     flags: Vec<String>,
     /// And variables.
@@ -59,7 +62,7 @@ impl Agent {
         let dir = tempfile::Builder::new().prefix("shoal-test-").tempdir().unwrap();
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         let (environment, program) = (Vec::new(), binary("agent"));
-        Self { host, dir, process: None, mounted: None, flags, environment, program }
+        Self { host, dir, process: None, mounted: None, disk: None, flags, environment, program }
     }
 
     #[must_use]
@@ -124,6 +127,11 @@ impl Agent {
         let status = command.args(["-t", "tmpfs", "-o", &size, "tmpfs", data]).status().unwrap();
         assert!(status.success());
         self.mounted = Some(data.to_owned());
+    }
+
+    /// Gives its data folder a disk with that file system, for [`Self::cut_power`].
+    pub fn format_data(&mut self, file_system: &str) {
+        self.disk = Some(Disk::new(file_system, &self.dir().join("data")));
     }
 
     /// Starts it in the same folders.
@@ -331,6 +339,14 @@ impl Agent {
         self.restart();
     }
 
+    /// A reboot after which the data folder has only what had come to its disk.
+    pub fn cut_power(&mut self) {
+        self.end("-9");
+        let disk = self.disk.take().expect("its data folder has a disk of its own");
+        self.disk = Some(disk.cut_power(|| self.kill_containers()));
+        self.reboot();
+    }
+
     /// The tmpfs for secrets, where an agent that was killed has left it.
     fn unmount_payloads(&self) {
         let payloads = self.dir().join("run/payloads");
@@ -402,6 +418,7 @@ impl Drop for Agent {
             }
             let _ = fs::remove_dir(group);
         }
+        self.disk = None;
         if let Some(data) = &self.mounted {
             let _ = Command::new("umount").args(["-l", data]).status();
         }

@@ -8,6 +8,7 @@ pub mod builder;
 mod busybox;
 pub mod cgroup;
 pub mod client;
+mod disk;
 pub mod history;
 mod host;
 mod managers;

@@ -24,6 +24,7 @@ mod names;
 mod neighbours;
 mod network;
 mod one_host;
+mod power_cuts;
 mod projects;
 mod proxy;
 mod registries;

@@ -9,6 +9,7 @@ mod attributes;
 mod beneath;
 mod changes;
 pub mod device;
+pub mod durable;
 pub mod excerpt;
 mod holes;
 mod mount_table;

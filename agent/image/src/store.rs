@@ -271,6 +271,15 @@ impl ImageStore {
         .await
     }
 
+    /// Blocks until the disk has a snapshot's id and what it stands on; not what was written to it. Fine when there is none.
+    ///
+    /// # Errors
+    ///
+    /// When the disk can't be written.
+    pub fn sync_snapshot(&self, id: &str) -> std::io::Result<()> {
+        shoal_files::durable::sync_entry(&self.inner.content.layout().snapshot(id))
+    }
+
     /// A snapshot's folders, and the image that it is of if there is one and it was not removed meanwhile.
     /// `None` when there is no such snapshot.
     ///

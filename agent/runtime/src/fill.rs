@@ -24,6 +24,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{Dir, FlockOperation, flock};
 use shoal_files::Folder;
+use shoal_files::durable::sync;
 use shoal_files::room::Room;
 
 use crate::init::mounts::mount_layers;
@@ -225,7 +226,7 @@ impl Drop for Image {
     }
 }
 
-/// Copies what the image has to a folder in the volume. None: it has none there, and nothing is left to do.
+/// Copies what the image has to a folder in the volume. None: it has no files there, and nothing is left to do.
 fn copy_whole<'a>(
     image: &Folder,
     volume: &'a VolumeFiles,
@@ -244,6 +245,11 @@ fn copy_whole<'a>(
     // A disk of the volume's own is its user's to fill.
     let is_agents = files.stat()?.st_dev == rustix::fs::stat(&volume.notes)?.st_dev;
     let room = is_agents.then_some(room);
+    // As the folders of databases are: an owner and a mode need not wait for the whole disk.
+    if is_empty(&from)? {
+        copy(&from, files, volume.is_private, room)?;
+        return sync(files).map(|()| None);
+    }
     let mut staging = Staging::make(&volume.notes, files)?;
     let copied = staging.files().and_then(|to| copy(&from, &to, volume.is_private, room));
     match copied.and_then(|names| staging.mark_whole(names)) {

@@ -84,6 +84,12 @@ impl ContainersApi {
         }
     }
 
+    /// The answer to whoever has done something to a container, once a power cut would not undo that.
+    async fn changed(&self, single: &Arc<Single>) -> Reply<ContainerResponse> {
+        let warnings = self.singles.keep_for_good(single).await.into_iter().collect();
+        Ok(Response::new(ContainerResponse { id: single.id.clone(), warnings }))
+    }
+
     /// Ends a task's container; says what comes of it.
     async fn end(
         &self,
@@ -136,7 +142,7 @@ impl Containers for ContainersApi {
     ) -> Reply<ContainerResponse> {
         let single = self.single(&request.into_inner().container)?;
         match self.singles.start(&single, None).await {
-            Ok(_) => done(&single.id),
+            Ok(_) => self.changed(&single).await,
             Err(failure) => Err(Status::unknown(failure.message)),
         }
     }
@@ -151,7 +157,7 @@ impl Containers for ContainersApi {
         match self.target(&request.container)? {
             Target::Single(single) => {
                 self.singles.stop(&single, grace, signal).await?;
-                done(&single.id)
+                self.changed(&single).await
             }
             Target::Task(task) => self.end(&task, (signal, grace), false).await,
         }
@@ -166,7 +172,7 @@ impl Containers for ContainersApi {
         let signal = signal_of(&request.signal)?;
         match self.target(&request.container)? {
             Target::Single(single) => match self.singles.restart(&single, grace, signal).await {
-                Ok(_) => done(&single.id),
+                Ok(_) => self.changed(&single).await,
                 Err(failure) => Err(Status::unknown(failure.message)),
             },
             Target::Task(task) => self.end(&task, (signal, grace), true).await,
@@ -182,7 +188,10 @@ impl Containers for ContainersApi {
         let target = self.target(&request.container)?;
         match &target {
             _ if request.exec > 0 => self.execs.signal(target.id(), request.exec, number)?,
-            Target::Single(single) => self.singles.kill(single, number).await?,
+            Target::Single(single) => {
+                self.singles.kill(single, number).await?;
+                return self.changed(single).await;
+            }
             Target::Task(task) => {
                 let killed = crate::container::send_signal(self.node(), &task.id, number).await;
                 killed.map_err(|error| runtime_error(&error))?;
@@ -197,7 +206,7 @@ impl Containers for ContainersApi {
     ) -> Reply<ContainerResponse> {
         let single = self.single(&request.into_inner().container)?;
         self.singles.pause(&single, true).await?;
-        done(&single.id)
+        self.changed(&single).await
     }
 
     async fn unpause_container(
@@ -206,7 +215,7 @@ impl Containers for ContainersApi {
     ) -> Reply<ContainerResponse> {
         let single = self.single(&request.into_inner().container)?;
         self.singles.pause(&single, false).await?;
-        done(&single.id)
+        self.changed(&single).await
     }
 
     async fn rename_container(
@@ -216,7 +225,7 @@ impl Containers for ContainersApi {
         let request = request.into_inner();
         let single = self.single(&request.container)?;
         self.singles.rename(&single, &request.name).await?;
-        done(&single.id)
+        self.changed(&single).await
     }
 
     async fn remove_container(
@@ -226,7 +235,7 @@ impl Containers for ContainersApi {
         let request = request.into_inner();
         let single = self.single(&request.container)?;
         self.singles.remove(&single, request.force, request.volumes).await?;
-        done(&single.id)
+        self.changed(&single).await
     }
 
     async fn update_container(
@@ -236,7 +245,7 @@ impl Containers for ContainersApi {
         let request = request.into_inner();
         let single = self.single(&request.container)?;
         self.singles.update(&single, request).await?;
-        done(&single.id)
+        self.changed(&single).await
     }
 
     async fn connect_network(
@@ -246,7 +255,7 @@ impl Containers for ContainersApi {
         let request = request.into_inner();
         let single = self.single(&request.container)?;
         self.singles.connect(&single, request.network.unwrap_or_default()).await?;
-        done(&single.id)
+        self.changed(&single).await
     }
 
     async fn disconnect_network(
@@ -256,7 +265,7 @@ impl Containers for ContainersApi {
         let request = request.into_inner();
         let single = self.single(&request.container)?;
         self.singles.disconnect(&single, &request.network).await?;
-        done(&single.id)
+        self.changed(&single).await
     }
 
     async fn wait_container(

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use shoal_files::durable::sync_entry;
 use shoal_manager::file;
 
 const PARTIAL: &str = "partial";
@@ -107,13 +108,20 @@ impl Records {
         file::replace(&self.dir.join(name), |file| file.write_all(bytes))
     }
 
-    /// Waits until the disk has what was saved last. Fine when there is none.
+    /// Waits until the disk has what was saved last, or that it was removed.
+    ///
+    /// # Errors
+    /// It has found no room there so far, or the disk can't be written.
     pub(crate) fn sync(&self, name: &str) -> io::Result<()> {
-        match fs::File::open(self.dir.join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            file => file?.sync_all()?,
+        let path = self.dir.join(name);
+        {
+            let _writing = self.lock();
+            let spare = fs::read(self.spare.join(name)).ok();
+            if spare.is_some() && spare != fs::read(&path).ok() {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
         }
-        fs::File::open(&self.dir)?.sync_all()
+        sync_entry(&path)
     }
 
     /// The newest; none when there is none. One that can't be read is as one that a power cut has emptied.

@@ -111,6 +111,15 @@ impl StatusStore {
         }
     }
 
+    /// Waits until an agent would know of the task after a power cut too.
+    ///
+    /// # Errors
+    /// The disk does not take it.
+    pub(crate) fn sync(&self, task: &str) -> io::Result<()> {
+        self.own.sync(ASSIGNMENTS)?;
+        self.tasks.sync(task)
+    }
+
     /// Writes all that is not on disk yet.
     fn save(&self) -> io::Result<()> {
         let (mut unsaved, mut saved) = (lock(&self.unsaved), Ok(()));

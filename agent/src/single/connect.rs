@@ -47,7 +47,6 @@ impl Singles {
             self.change(single, |record| move_to(record, &before));
             self.apply_network().await;
         }
-        self.keep_for_good(single).await;
         rewired
     }
 
@@ -98,7 +97,6 @@ impl Singles {
         if let Err(error) = self.rewire(single, &record).await {
             tracing::warn!(container.id = single.id, %error, "it may lack a way out");
         }
-        self.keep_for_good(single).await;
         Ok(())
     }
 

@@ -99,7 +99,7 @@ impl Singles {
             return Err(SingleError::Failed(error));
         }
         self.note(&single, "create", &[]);
-        // Not on the way of the start: a disk takes its time.
+        // While its start gets ready: a disk takes its time.
         let (this, made) = (self.clone(), single.clone());
         tokio::spawn(async move { this.keep_for_good(&made).await });
         Ok(single)
@@ -163,7 +163,6 @@ impl Singles {
         self.note(single, "rename", &[("oldName", format!("/{old}"))]);
         self.apply_network().await;
         self.shared.placing.notify_one();
-        self.keep_for_good(single).await;
         Ok(())
     }
 }

@@ -185,6 +185,7 @@ async fn finish(singles: Singles, single: Arc<Single>, unfinished: Unfinished) {
     if let Err(error) = done {
         tracing::warn!(container.id = single.id, error, "can't finish what was begun with it");
     }
+    singles.keep_for_good(&single).await;
 }
 
 /// `returned`: when those have come back who were attached to it while there was no agent.
@@ -246,7 +247,7 @@ fn is_between_runs(single: &Single) -> bool {
 
 /// Records the end and gives back what the run had. The record is on disk first: nothing else tells
 /// an agent that starts anew that it is over, and how it ended.
-async fn end(singles: &Singles, single: &Single, run: &Run, exit: Option<ExitStatus>) {
+async fn end(singles: &Singles, single: &Arc<Single>, run: &Run, exit: Option<ExitStatus>) {
     singles.change(single, |record| {
         let mut state = record.state.clone().unwrap_or_default();
         state.pid = 0;
@@ -272,6 +273,7 @@ async fn end(singles: &Singles, single: &Single, run: &Run, exit: Option<ExitSta
         record.ended = Some(state);
     });
     singles.release(single).await;
+    singles.keep_for_good(single).await;
     singles.change_with_state(single, |record| record.state = record.ended.take());
 }
 

@@ -1,44 +1,39 @@
-//! What people have said of a container outlasts a power cut. What it does by itself, which may be much, waits for no disk.
+//! Brings a container's record to the disk: before its command runs, before its end is told, and before anybody is answered
+//! who has changed it (docs/decisions/0036).
 
+use std::io;
 use std::sync::Arc;
-
-use shoal_proto::v1::ContainerRestart;
 
 use super::{Single, Singles, lock};
 
 impl Singles {
-    /// Returns when the disk has its name, its settings and whether it was stopped.
-    pub(super) async fn keep_for_good(&self, single: &Single) {
-        let Some(single) = lock(&self.shared.list).get(&single.id).map(Arc::clone) else { return };
-        if single.record().config.is_some_and(|config| config.auto_remove) {
-            return;
+    /// Returns when a power cut would change neither what it is, nor whether it is to run: at once, where that is so already.
+    /// Gives a warning for people where the disk does not take it.
+    pub(crate) async fn keep_for_good(&self, single: &Arc<Single>) -> Option<String> {
+        // It goes with its host's end.
+        if lock(&single.record).config.as_ref().is_some_and(|config| config.auto_remove) {
+            return None;
         }
-        let this = self.clone();
-        // It tells of its failures itself.
-        let _ = tokio::task::spawn_blocking(move || this.write_for_good(&single)).await;
+        let (this, kept) = (self.clone(), single.clone());
+        let written = tokio::task::spawn_blocking(move || this.write_for_good(&kept)).await;
+        let error = written.map_err(io::Error::from).flatten().err()?;
+        tracing::warn!(container.id = single.id, %error, "its record is not on the disk");
+        Some(format!(
+            "a reboot would undo what was last done to {}, until the node's disk takes it: {error}",
+            single.name()
+        ))
     }
 
-    /// The same where a policy could start it: for no other does it matter whether it was stopped.
-    pub(super) async fn keep_stop_for_good(&self, single: &Single) {
-        let policy = single.record().config.and_then(|config| config.restart).unwrap_or_default();
-        if policy.condition() != ContainerRestart::No {
-            self.keep_for_good(single).await;
-        }
-    }
-
-    fn write_for_good(&self, single: &Single) {
-        let _lasting = lock(&single.lasting);
-        // Not locked meanwhile: its start would wait for the disk.
+    fn write_for_good(&self, single: &Single) -> io::Result<()> {
+        let (store, id) = (&self.shared.store, &single.id);
+        let mut is_behind = lock(&single.is_behind);
+        // Not locked meanwhile: each change of its state would wait for the disk.
         let is_forgotten = || *lock(&single.is_forgotten);
-        if !is_forgotten()
-            && let Err(error) = self.shared.store.save_for_good(&single.record())
-        {
-            tracing::warn!(container.id = single.id, %error, "a power cut would lose its settings");
+        let mut saved = Ok(());
+        if !is_forgotten() && (*is_behind || !store.is_saved_for_good(id)) {
+            saved = self.node().images.sync_snapshot(id).and_then(|()| store.save_for_good(id));
+            *is_behind = saved.is_err() || !store.is_saved_for_good(id);
         }
-        if is_forgotten()
-            && let Err(error) = self.shared.store.remove(&single.id)
-        {
-            tracing::warn!(container.id = single.id, %error, "the next agent will find it again");
-        }
+        if is_forgotten() { store.remove_for_good(id) } else { saved }
     }
 }

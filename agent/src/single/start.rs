@@ -101,9 +101,6 @@ impl Singles {
         })?;
         self.change_state(single, |state| state.restart_count = 0);
         keep::spawn(self, single);
-        if was_stopped {
-            self.keep_stop_for_good(single).await;
-        }
         Ok(console)
     }
 
@@ -111,7 +108,7 @@ impl Singles {
     /// policy is to try again.
     pub(super) async fn start_once(
         &self,
-        single: &Single,
+        single: &Arc<Single>,
         attach: Option<bool>,
         run: Option<&Run>,
     ) -> Result<Option<Console>, Failure> {
@@ -139,7 +136,7 @@ impl Singles {
 
     async fn try_start(
         &self,
-        single: &Single,
+        single: &Arc<Single>,
         attach: Option<bool>,
     ) -> Result<Option<Console>, Failure> {
         let node = self.node();
@@ -183,6 +180,8 @@ impl Singles {
             interfaces = self.interfaces(&places).await?;
         }
         let attached = async {
+            // A full disk must not keep out the container that comes to make room.
+            self.keep_for_good(single).await;
             match attach {
                 Some(input) => node.runtime.attach_awaited(&single.id, input).await.map(Some),
                 None => Ok(None),

@@ -43,7 +43,6 @@ impl Singles {
             record.stopping = Some(pending(grace, signal));
         });
         self.stop_now(single, grace, signal, Ending::Stop).await;
-        self.keep_stop_for_good(single).await;
         if was_up {
             self.note(single, "stop", &[]);
         }

@@ -4,7 +4,7 @@
 use std::io;
 
 use prost::Message;
-use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus};
+use shoal_proto::v1::{ContainerRecord, ContainerRestart, ContainerStateInfo, ContainerStatus};
 
 use crate::container::UNKNOWN_END;
 use crate::node::Records;
@@ -51,11 +51,27 @@ impl Store {
         self.newest.save(&record.id, &record.encode_to_vec())
     }
 
-    /// What a power cut leaves of it. Waits for the disk.
-    pub(super) fn save_for_good(&self, record: &ContainerRecord) -> io::Result<()> {
-        self.made.save_for_good(&record.id, &record.encode_to_vec())?;
-        // An older one there would go before it.
-        self.newest.sync(&record.id)
+    /// Whether what was saved last differs in nothing that matters from what a power cut leaves.
+    pub(super) fn is_saved_for_good(&self, id: &str) -> bool {
+        read(&self.newest, id).map(essence) == read(&self.made, id).map(essence)
+    }
+
+    /// Waits until the disk has what was saved last.
+    pub(super) fn save_for_good(&self, id: &str) -> io::Result<()> {
+        let Some(record) = read(&self.newest, id) else { return Ok(()) };
+        self.newest.sync(id)?;
+        match self.made.save_for_good(id, &record.encode_to_vec()) {
+            // The other one counts, and is not replaced while there is no room.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+            saved => saved,
+        }
+    }
+
+    /// Waits for the disk.
+    pub(super) fn remove_for_good(&self, id: &str) -> io::Result<()> {
+        self.remove(id)?;
+        self.made.sync(id)?;
+        self.newest.sync(id)
     }
 
     pub(super) fn remove(&self, id: &str) -> io::Result<()> {
@@ -70,12 +86,34 @@ fn read(records: &Records, name: &str) -> Option<ContainerRecord> {
     (record.id == name).then_some(record)
 }
 
-/// Its last state is not known, and it does not run.
+/// What it is, and whether it is to run after a boot. What else it does by itself, which may be much, waits for no disk.
+fn essence(record: ContainerRecord) -> impl PartialEq {
+    let rests = (has_policy(&record) && record.stopped_by_user, last_end(&record));
+    (record.config, record.networks, record.removal, rests)
+}
+
+/// Whether anything but a person may start it.
+fn has_policy(record: &ContainerRecord) -> bool {
+    let policy = record.config.as_ref().and_then(|config| config.restart).unwrap_or_default();
+    policy.condition() != ContainerRestart::No
+}
+
+/// The state in which its policy has left it.
+fn last_end(record: &ContainerRecord) -> Option<ContainerStateInfo> {
+    let state = record.ended.as_ref().or(record.state.as_ref())?;
+    let is_over = state.status() == ContainerStatus::Exited && !record.restarting;
+    (is_over && has_policy(record)).then(|| state.clone())
+}
+
+/// It does not run. Its last state is not known, unless that was saved for good.
 fn as_lost(mut record: ContainerRecord) -> ContainerRecord {
-    let made_at = record.created_at;
+    let (made_at, end) = (record.created_at, last_end(&record));
     (record.attached, record.restarting, record.stopping, record.ended) =
         (false, false, None, None);
     record.address.clear();
+    if end.is_some() {
+        return ContainerRecord { state: end, ..record };
+    }
     let state = record.state.insert(ContainerStateInfo::default());
     state.set_status(ContainerStatus::Exited);
     state.exit_code = UNKNOWN_END;
@@ -102,7 +140,7 @@ mod tests {
         for id in ["a", "b"] {
             store.save(&record(id)).unwrap();
         }
-        store.save_for_good(&record("a")).unwrap();
+        store.save_for_good("a").unwrap();
         for id in ["a", "b"] {
             fs::write(dir.path().join("newest").join(id), "").unwrap();
         }

@@ -40,7 +40,6 @@ impl Singles {
             run.end(Ending::Stop);
             single.until(|_| !single.is_up()).await;
         }
-        self.keep_for_good(single).await;
         self.note(single, "update", &[]);
         Ok(())
     }

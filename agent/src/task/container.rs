@@ -192,6 +192,7 @@ pub(super) async fn start(
         made.map_err(Refusal::Rejected)?;
         snapshot.set_initialized().map_err(rejected)?;
     }
+    let kept = keep_for_good(node.clone(), task.id.clone());
     let networks = interfaces.iter().map(|one| (&one.network, one.address));
     let mut place = Place::on(container::uts_name(&task.id, &spec), networks);
     (place.files, place.namespaces) = (files, namespaces);
@@ -215,6 +216,8 @@ pub(super) async fn start(
     };
     let is_unwanted = |desired: &TaskState| *desired > TaskState::Running;
     let lease = async {
+        // It tells of its failures itself.
+        let _ = kept.await;
         if task.spec.as_ref().is_some_and(|spec| spec.fenced) {
             let mut desired = desired.clone();
             tokio::select! {
@@ -233,6 +236,16 @@ pub(super) async fn start(
         StartError::Setup(_) if is_unwanted(&desired.borrow()) => Refusal::Unwanted,
         StartError::Exec { code, message } => Refusal::Failed(message, code),
         StartError::Setup(message) => Refusal::Rejected(message),
+    })
+}
+
+/// Begins to bring to the disk what an agent finds the task's files by after a power cut, and knows by that it has run.
+fn keep_for_good(node: Node, task: String) -> tokio::task::JoinHandle<()> {
+    tokio::task::spawn_blocking(move || {
+        let synced = node.statuses.sync(&task).and_then(|()| node.images.sync_snapshot(&task));
+        if let Err(error) = synced {
+            tracing::warn!(task.id = task, %error, "a power cut could lose its files");
+        }
     })
 }
 

@@ -17,6 +17,7 @@ use shoal_proto::{dual_stack, ip_range};
 use tonic::Code;
 
 use super::confirm::confirm;
+use super::container::lifecycle::warn;
 use super::container::network::interface_of;
 use super::container::options::pairs;
 use super::inspect;
@@ -253,13 +254,13 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             };
             let request =
                 ConnectNetworkRequest { container: connect.container, network: Some(network) };
-            client.containers.connect_network(request).await?;
+            warn(client.containers.connect_network(request).await?);
         }
         Command::Disconnect { network, container, force } => {
             let request = DisconnectNetworkRequest { container, network };
             match client.containers.disconnect_network(request).await {
                 Err(status) if force && status.code() == Code::NotFound => {}
-                done => drop(done?),
+                done => warn(done?),
             }
         }
         Command::Rm { networks, force } => return rm(client, networks, force).await,

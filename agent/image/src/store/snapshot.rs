@@ -1,8 +1,7 @@
 //! Snapshots: a writable layer on others, an image's mostly.
 //!
 //! What a snapshot stands on is in two symbolic links, `image` (an id, or `build`) and `layers`
-//! (numbers, the top first). A link's target is metadata, which the file system's journal keeps in order with
-//! the folder itself, so a container's start has no fsync on its way.
+//! (numbers, the top first). A link's target is metadata, which comes to the disk with the folder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};

@@ -14,11 +14,12 @@ use std::path::Path;
 
 use rustix::fs::{
     AtFlags, Dir, Gid, Mode, RenameFlags, Uid, fchmod, fchown, futimens, mkdirat, renameat,
-    renameat_with, statat, unlinkat,
+    renameat_with, statat, syncfs, unlinkat,
 };
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
 use serde::{Deserialize, Serialize};
+use shoal_files::durable::sync;
 use shoal_files::{Folder, times};
 
 use super::copy::become_like;
@@ -61,7 +62,6 @@ impl<'a> Staging<'a> {
     pub(super) fn find(notes: &'a Path, volume: &'a Folder) -> io::Result<Option<Self>> {
         let note: Note = match fs::read(notes.join(NOTE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            // A power cut may leave half of it.
             text => match serde_json::from_slice(&text?) {
                 Ok(note) => note,
                 Err(_) => return forget(notes).map(|()| None),
@@ -126,6 +126,8 @@ impl<'a> Staging<'a> {
     /// All is copied: so many names, without those that are in folders. From now on it comes to its place, whatever
     /// happens.
     pub(super) fn mark_whole(&mut self, names: usize) -> io::Result<()> {
+        // Each file by itself would wait for the journal.
+        syncfs(&self.folder)?;
         self.note.whole = Some(names);
         self.note.write(self.notes)
     }
@@ -167,15 +169,20 @@ impl<'a> Staging<'a> {
         }
         // Whatever has something in it is not the agent's.
         let _ = unlinkat(self.volume, self.note.name.as_str(), AtFlags::REMOVEDIR);
+        // The note may be on another disk.
+        sync(self.volume)?;
         forget(self.notes)
     }
 }
 
 impl Note {
+    /// On the disk before what it tells of.
     fn write(&self, notes: &Path) -> io::Result<()> {
         let new = notes.join(format!("{NOTE}.new"));
         fs::write(&new, serde_json::to_vec(self)?)?;
-        fs::rename(&new, notes.join(NOTE))
+        sync(fs::File::open(&new)?)?;
+        fs::rename(&new, notes.join(NOTE))?;
+        sync(Folder::at(notes)?)
     }
 }
 

@@ -7,6 +7,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 
+use shoal_files::durable::{sync, sync_entry};
 use shoal_image::Digest;
 use shoal_proto::v1::Mount;
 
@@ -107,6 +108,7 @@ impl Volumes {
                 // First, so that no link leads to what may go.
                 self.write_user(&name, to, "")?;
                 symlink(&name, self.dir.join(format!("{INHERITED}{own}")))?;
+                sync_entry(&self.folder(&name))?;
             }
         }
         Ok(())
@@ -130,7 +132,10 @@ impl Volumes {
             // The note is what a removal goes by.
             left.retain(|name| !inherited.contains(name) || self.note(name, heir).is_none());
         }
-        left.iter().try_for_each(|name| fs::write(self.folder(name).join(KEPT), ""))
+        left.iter().try_for_each(|name| {
+            let mark = self.folder(name).join(KEPT);
+            fs::write(&mark, "").and_then(|()| sync_entry(&mark))
+        })
     }
 
     /// Notes that a container has the volume, which may have been made for another. One with a name stays in any case.
@@ -155,7 +160,14 @@ impl Volumes {
         // Whole or not at all: an empty one, as a full disk leaves it, would take the volume along.
         let partial = users.with_extension("new");
         fs::write(&partial, note)?;
-        fs::rename(partial, users.join(container))
+        let place = users.join(container);
+        // The volume's name says as much.
+        if note.is_empty() && Self::owner(name) == Some(container) {
+            return fs::rename(partial, place);
+        }
+        sync(fs::File::open(&partial)?)?;
+        fs::rename(partial, place)?;
+        sync_entry(&users)
     }
 
     fn note(&self, name: &str, container: &str) -> Option<String> {

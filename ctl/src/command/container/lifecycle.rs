@@ -126,9 +126,16 @@ pub(super) async fn start(client: &mut Client, args: Start) -> anyhow::Result<Ex
     let mut outcome = Outcome::new();
     for name in args.containers {
         let request = ContainerRequest { container: name.clone() };
-        outcome.add(client.containers.start_container(request).await, |_| name)?;
+        outcome.add(client.containers.start_container(request).await.map(warn), |()| name)?;
     }
     Ok(outcome.code)
+}
+
+/// Shows what the agent has to say of something that it has done to a container.
+pub(crate) fn warn(answer: tonic::Response<shoal_proto::v1::ContainerResponse>) {
+    for warning in answer.into_inner().warnings {
+        output::note(format!("warning: {warning}"));
+    }
 }
 
 /// Seconds; below zero, as in Docker, there is no end: of a human life, that is.
@@ -177,10 +184,7 @@ pub(super) async fn stop(client: &mut Client, args: Stop) -> anyhow::Result<Exit
         async move { containers.stop_container(request).await }
     };
     side_by_side(client, &args.containers, ask, |name, stopped| {
-        for warning in stopped.iter().flat_map(|answer| &answer.get_ref().warnings) {
-            output::note(format!("warning: {warning}"));
-        }
-        outcome.add(stopped, |_| name.to_owned())
+        outcome.add(stopped.map(warn), |()| name.to_owned())
     })
     .await?;
     Ok(outcome.code)
@@ -190,7 +194,7 @@ pub(super) async fn restart(client: &mut Client, args: Stop) -> anyhow::Result<E
     let mut outcome = Outcome::new();
     for name in &args.containers {
         let restarted = client.containers.restart_container(stop_request(&args, name)).await;
-        outcome.add(restarted, |_| name.clone())?;
+        outcome.add(restarted.map(warn), |()| name.clone())?;
     }
     Ok(outcome.code)
 }
@@ -200,7 +204,7 @@ pub(super) async fn kill(client: &mut Client, args: Kill) -> anyhow::Result<Exit
     for name in args.containers {
         let request =
             KillContainerRequest { container: name.clone(), signal: args.signal.clone(), exec: 0 };
-        outcome.add(client.containers.kill_container(request).await, |_| name)?;
+        outcome.add(client.containers.kill_container(request).await.map(warn), |()| name)?;
     }
     Ok(outcome.code)
 }
@@ -241,7 +245,7 @@ pub(super) async fn remove(client: &mut Client, args: Remove) -> anyhow::Result<
     side_by_side(client, &containers, ask, |name, removed| match removed {
         // rm -f is for having it gone.
         Err(status) if force && status.code() == Code::NotFound => Ok(()),
-        removed => outcome.add(removed, |_| name.to_owned()),
+        removed => outcome.add(removed.map(warn), |()| name.to_owned()),
     })
     .await?;
     Ok(outcome.code)
@@ -252,7 +256,7 @@ pub(super) async fn rename(
     container: String,
     name: String,
 ) -> anyhow::Result<ExitCode> {
-    client.containers.rename_container(RenameContainerRequest { container, name }).await?;
+    warn(client.containers.rename_container(RenameContainerRequest { container, name }).await?);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -267,7 +271,8 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
             limits: (!args.limits.is_empty()).then(|| args.limits.wire()),
             restart: args.restart,
         };
-        outcome.add(client.containers.update_container(request).await, |_| name.clone())?;
+        outcome
+            .add(client.containers.update_container(request).await.map(warn), |()| name.clone())?;
     }
     Ok(outcome.code)
 }
