@@ -299,7 +299,13 @@ fn a_command_talks_to_the_ssh_agent_of_who_builds() {
                 agent.connect(os.environ['SSH_AUTH_SOCK']); agent.sendall(b'keys'); print(agent.recv(4))";
     let run = format!("RUN --mount=type=ssh,required python3 -c \"{talk}\"");
     let mut spec = spec(&format!("FROM python\n{run}\n"));
-    spec.ssh = vec![BuildSsh { id: "default".into(), socket: socket.display().to_string() }];
+    let found = rustix::fs::stat(&socket).unwrap();
+    spec.ssh = vec![BuildSsh {
+        id: "default".into(),
+        socket: socket.display().to_string(),
+        device: found.st_dev,
+        inode: found.st_ino,
+    }];
     let built = shop.build_as(spec);
     assert_eq!((built.error.as_str(), built.output.as_str()), ("", "b'keys'\n"));
     shop.leaves_nothing();

@@ -54,7 +54,7 @@ mod workshop;
 mod write;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -69,7 +69,8 @@ pub use context::Context;
 pub use error::BuildError;
 pub use listed::Listed;
 pub use run::{
-    Command, CommandError, CommandMount, MountSource, NetworkMode, Output, Runner, Running,
+    Command, CommandError, CommandMount, HostSocket, MountSource, NetworkMode, Output, Runner,
+    Running,
 };
 
 pub(crate) use hashes::Hashes;
@@ -106,8 +107,8 @@ pub struct BuildRequest {
     pub contexts: BTreeMap<String, Context>,
     /// For the registries of images.
     pub logins: Logins,
-    /// Sockets of ssh agents by their ids, as this host sees them.
-    pub ssh: BTreeMap<String, PathBuf>,
+    /// Sockets of ssh agents by their ids.
+    pub ssh: BTreeMap<String, HostSocket>,
 }
 
 impl ImageStore {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use shoal_image::PruneSteps;
-use shoal_image::build::{self, BuildError, Context, Listed};
+use shoal_image::build::{self, BuildError, Context, HostSocket, Listed};
 use shoal_proto::time::{system_time, timestamp};
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_progress::Progress;
@@ -155,8 +155,8 @@ fn request(
     for agent in std::mem::take(&mut spec.ssh) {
         // As its caller sees it.
         let root = peer.map_or_else(|| "/".to_owned(), |peer| format!("/proc/{peer}/root"));
-        let socket = Path::new(&root).join(agent.socket.trim_start_matches('/'));
-        ssh.insert(agent.id, socket);
+        let path = Path::new(&root).join(agent.socket.trim_start_matches('/'));
+        ssh.insert(agent.id, HostSocket { path, identity: (agent.device, agent.inode) });
     }
     let logins = node.logins(std::mem::take(&mut spec.logins).into_values());
     Ok((build::BuildRequest { spec, contexts, logins, ssh }, coming))

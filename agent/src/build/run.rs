@@ -321,11 +321,11 @@ fn build(
             let path = path.map_err(|error| format!("{}: {error}", dir.display()))?;
             spec::mount("bind", &path, target, &["bind", "rprivate", "idmap", "ro"])
         }
-        MountSource::Socket { path, mode, owner } => {
+        MountSource::Socket { to, mode, owner } => {
             let dir = node.payloads.task_dir(id);
             let own = dir.join(format!("socket-{number}"));
             let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-            let made = made.and_then(|()| relays.lead(&own, path, *mode, *owner));
+            let made = made.and_then(|()| relays.lead(&own, to, *mode, *owner));
             made.map_err(|error| format!("the ssh agent: {error}"))?;
             spec::mount("bind", &own, target, &["bind", "rprivate", "idmap", "ro"])
         }

@@ -10,7 +10,7 @@
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::os::unix::thread::JoinHandleExt;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
@@ -20,6 +20,7 @@ use nix::fcntl::OFlag;
 use nix::sys::pthread::pthread_kill;
 use nix::sys::signal::Signal;
 use rustix::fs::{OFlags, ResolveFlags};
+use shoal_image::build::HostSocket;
 use tokio::io::copy_bidirectional;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -38,11 +39,11 @@ const WAKE_AGAIN: Duration = Duration::from_millis(100);
 pub(super) struct Relays(Vec<DropGuard>);
 
 impl Relays {
-    /// Makes a socket that leads to the one at `agent`.
+    /// Makes a socket that leads to another.
     pub(super) fn lead(
         &mut self,
         place: &Path,
-        agent: &Path,
+        to: &HostSocket,
         mode: u32,
         (user, group): (u32, u32),
     ) -> io::Result<()> {
@@ -51,9 +52,10 @@ impl Relays {
                 "a command has {MOST_SOCKETS} of them at the most"
             )));
         }
-        let agent = hold_by_no_link(agent)?;
-        if !agent.metadata()?.file_type().is_socket() {
-            return Err(io::Error::other("there is no socket"));
+        let agent = hold_by_no_link(&to.path)?;
+        let found = agent.metadata()?;
+        if !found.file_type().is_socket() || (found.dev(), found.ino()) != to.identity {
+            return Err(io::Error::other("the socket that the build was given is not there"));
         }
         let folder = hold(place.parent().unwrap_or(Path::new("/")))?;
         let listener = std::os::unix::net::UnixListener::bind(
@@ -141,6 +143,11 @@ mod tests {
 
     use super::*;
 
+    fn given(path: &Path) -> HostSocket {
+        let found = fs::metadata(path).unwrap();
+        HostSocket { path: path.to_owned(), identity: (found.dev(), found.ino()) }
+    }
+
     #[tokio::test]
     async fn a_socket_leads_to_another_wherever_that_is() {
         let dir = tempfile::tempdir().unwrap();
@@ -156,7 +163,7 @@ mod tests {
         });
         let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let mut relays = Relays::default();
-        relays.lead(&own, &agent, 0o600, owner).unwrap();
+        relays.lead(&own, &given(&agent), 0o600, owner).unwrap();
         assert_eq!(fs::metadata(&own).unwrap().permissions().mode() & 0o777, 0o600);
         let folder = hold(&deep).unwrap();
         let mut client = UnixStream::connect(handle(&folder).join("own")).await.unwrap();
@@ -165,8 +172,12 @@ mod tests {
         client.read_to_string(&mut answer).await.unwrap();
         assert_eq!(answer, "keys");
         std::os::unix::fs::symlink(&agent, deep.join("link")).unwrap();
-        assert!(relays.lead(&deep.join("other"), &deep.join("link"), 0o600, owner).is_err());
-        assert!(relays.lead(&deep.join("file"), dir.path(), 0o600, owner).is_err());
+        assert!(
+            relays.lead(&deep.join("other"), &given(&deep.join("link")), 0o600, owner).is_err()
+        );
+        assert!(relays.lead(&deep.join("file"), &given(dir.path()), 0o600, owner).is_err());
+        let another = HostSocket { path: own, ..given(&agent) };
+        assert!(relays.lead(&deep.join("swapped"), &another, 0o600, owner).is_err());
     }
 
     #[tokio::test]
@@ -190,7 +201,7 @@ mod tests {
         let can_refuse = shoal_runtime::refuse_descriptors(listener.as_fd()).is_ok();
         let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let mut relays = Relays::default();
-        relays.lead(&own, &agent, 0o600, owner).unwrap();
+        relays.lead(&own, &given(&agent), 0o600, owner).unwrap();
         let client = std::os::unix::net::UnixStream::connect(&own).unwrap();
         let given = [listener.as_fd()];
         let mut room = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];

@@ -12886,6 +12886,11 @@ pub struct BuildSsh {
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub socket: ::prost::alloc::string::String,
+    /// As stat(2) gives them: whatever else is at that path when a command needs it is refused.
+    #[prost(uint64, tag = "3")]
+    pub device: u64,
+    #[prost(uint64, tag = "4")]
+    pub inode: u64,
 }
 impl ::prost::Name for BuildSsh {
     const NAME: &'static str = "BuildSsh";

@@ -317,7 +317,7 @@ impl Work<'_> {
                 let target = target.unwrap_or_else(|| format!("{SSH_AGENT}.{}", inputs.all.len()));
                 inputs.env.push(format!("SSH_AUTH_SOCK={target}"));
                 let Owner { uid, gid, mode } = owner;
-                let source = MountSource::Socket { path: socket.clone(), mode, owner: (uid, gid) };
+                let source = MountSource::Socket { to: socket.clone(), mode, owner: (uid, gid) };
                 inputs.all.push(Input::Other(CommandMount { target, source }));
             }
         }

@@ -157,8 +157,8 @@ pub enum MountSource {
     },
     /// A socket that leads to one of the host's.
     Socket {
-        /// Where that is.
-        path: PathBuf,
+        /// That one.
+        to: HostSocket,
         /// Its own rights.
         mode: u32,
         /// User and group.
@@ -176,6 +176,15 @@ impl fmt::Debug for MountSource {
             Self::Socket { .. } => "a socket",
         })
     }
+}
+
+/// A socket that somebody has given to a build.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostSocket {
+    /// As this host sees it. It may lead through the root of a process, whose number another can come to.
+    pub path: PathBuf,
+    /// Its device and inode (stat(2)).
+    pub identity: (u64, u64),
 }
 
 /// What has to be there as long as the command runs.

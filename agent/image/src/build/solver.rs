@@ -2,7 +2,6 @@
 //! where one uses another. What works at the same time is bounded by the host's cores.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
@@ -50,7 +49,7 @@ pub(super) struct Solver {
     /// Where what the Dockerfile names may be.
     pub(super) reach: Reach,
     /// Sockets of ssh agents, as this host sees them.
-    pub(super) ssh: Arc<BTreeMap<String, PathBuf>>,
+    pub(super) ssh: Arc<BTreeMap<String, super::HostSocket>>,
     pub(super) report: Report,
     pub(super) stop: Stop,
     /// Permits to work.

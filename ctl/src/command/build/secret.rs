@@ -105,13 +105,19 @@ pub(in crate::command) fn ssh(
     };
     let missing = || format!("ssh {id}: can't find {socket}");
     let found = foreign.find(Path::new(&socket), How::Follow).with_context(missing)?;
-    if kind(found.stat().with_context(missing)?) != FileType::Socket {
+    let stat = found.stat().with_context(missing)?;
+    if kind(stat) != FileType::Socket {
         bail!(
             "ssh {id}: {socket} is no socket; give a key to an agent with \"ssh-add {socket}\", and name none"
         );
     }
     // The agent follows no link on the way: one that is put there meanwhile would lead to any socket.
-    Ok(BuildSsh { id: id.to_owned(), socket: found.real.display().to_string() })
+    Ok(BuildSsh {
+        id: id.to_owned(),
+        socket: found.real.display().to_string(),
+        device: stat.st_dev,
+        inode: stat.st_ino,
+    })
 }
 
 #[cfg(test)]
