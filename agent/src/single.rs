@@ -142,13 +142,8 @@ impl Single {
         self.is_up() || lock(&self.record).restarting
     }
 
-    /// Nobody starts, stops or removes it while this is held.
-    pub(crate) async fn busy(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.busy.lock().await
-    }
-
-    /// No start of any kind is under way for as long as these are held.
-    async fn between_starts(&self) -> [tokio::sync::MutexGuard<'_, ()>; 2] {
+    /// No start of any kind, no stop and no removal is under way for as long as these are held.
+    pub(crate) async fn between_starts(&self) -> [tokio::sync::MutexGuard<'_, ()>; 2] {
         [self.settings.lock().await, self.busy.lock().await]
     }
 

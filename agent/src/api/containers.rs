@@ -426,7 +426,7 @@ impl Containers for ContainersApi {
         let id = match &target {
             // Neither started, stopped nor removed meanwhile.
             Target::Single(single) => {
-                let _busy = single.busy().await;
+                let _busy = single.between_starts().await;
                 commit::commit(self.node(), &target, request, &caller).await?
             }
             Target::Task(task) => {

@@ -69,8 +69,12 @@ impl Singles {
             record.restarting = true;
             record.stopping = Some(super::stop::pending(grace, signal));
         });
+        let was_up = single.is_up();
         self.stop_now(single, grace, signal, Ending::Replace).await;
-        let started = self.start_new(single, None).await;
+        let started = match was_up && single.run().ending() == Ending::Stop {
+            true => Err("the container was killed meanwhile, and stays stopped".to_owned().into()),
+            false => self.start_new(single, None).await,
+        };
         self.change(single, |record| record.restarting = false);
         if started.is_ok() {
             self.note(single, "restart", &[]);

@@ -1,5 +1,6 @@
 //! Stops a container, and what else is done to one that runs.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,7 +37,11 @@ impl Singles {
         grace: Option<Duration>,
         signal: Option<i32>,
     ) -> Result<(), SingleError> {
-        let _busy = single.busy.lock().await;
+        let _busy = tokio::select! {
+            biased;
+            busy = single.busy.lock() => busy,
+            never = self.hurry(single, grace) => match never {},
+        };
         let was_up = single.is_up();
         self.change(single, |record| {
             record.stopped_by_user = true;
@@ -47,6 +52,17 @@ impl Singles {
             self.note(single, "stop", &[]);
         }
         Ok(())
+    }
+
+    /// Cuts an earlier stop or restart short that waits for longer than the grace time of this one. Never ends.
+    async fn hurry(&self, single: &Single, grace: Option<Duration>) -> Infallible {
+        let spec = single.record().config.and_then(|config| config.spec).unwrap_or_default();
+        tokio::time::sleep(grace.unwrap_or_else(|| container::longest_stop(&spec))).await;
+        if single.record().stopping.is_some() {
+            // Where this fails, that one is waited for.
+            let _ = self.kill(single, Signal::SIGKILL as i32).await;
+        }
+        std::future::pending().await
     }
 
     /// Stops all with their host: an agent that begins with it starts those that are to run then.
@@ -105,6 +121,8 @@ impl Singles {
             // As docker kill: an end that somebody wanted.
             self.change(single, |record| {
                 record.stopped_by_user = true;
+                // No start follows a restart's stop, nor by the next agent.
+                record.restarting &= is_between_runs;
                 if number == Signal::SIGKILL as i32 || is_between_runs {
                     record.stopping = Some(pending(Some(Duration::ZERO), None));
                 }

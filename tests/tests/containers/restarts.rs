@@ -1,5 +1,6 @@
 //! What is asked of a container while it restarts.
 
+use std::cell::RefCell;
 use std::fs;
 use std::time::Duration;
 
@@ -126,4 +127,48 @@ fn what_was_said_of_a_container_outlasts_a_power_cut_that_empties_its_record() {
     assert_eq!(state(&agent, "apart"), "exited");
     agent.must(&["start", "apart"]);
     assert_eq!(agent.must(&["exec", "apart", "ls", "/sys/class/net"]), "lo\n");
+}
+
+#[test]
+fn a_later_end_goes_before_a_restart_or_stop_that_waits() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let script = "trap 'echo asked' TERM; echo ready; while :; do sleep 0.1; done";
+    let log = || agent.must(&["logs", "web"]);
+    for first in ["restart", "stop"] {
+        for later in [&["kill", "web"][..], &["stop", "-t0", "web"]] {
+            agent.must(&["run", "-d", "--name=web", "busybox", "sh", "-c", script]);
+            until("it is ready", log, |log| log.contains("ready"));
+            let waiting = RefCell::new(spawn(&agent, &[first, "-t600", "web"]));
+            until("it is asked to end", log, |log| log.contains("asked"));
+            let later = spawn(&agent, later);
+            until(
+                "the first is over",
+                || waiting.borrow_mut().try_wait().unwrap(),
+                Option::is_some,
+            );
+            assert_eq!(state(&agent, "web"), "exited");
+            end(waiting.into_inner());
+            end(later);
+            agent.must(&["rm", "web"]);
+        }
+    }
+}
+
+#[test]
+fn an_image_made_between_two_runs_has_nothing_of_the_next() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    // What is read between the two takes its time.
+    let script = "echo >>/a; cp /a /z; [ -e /m ] || head -c 50000000 /dev/urandom >/m";
+    agent.must(&["run", "-d", "--name=web", "--restart=always", "busybox", "sh", "-c", script]);
+    until("it has ended", || state(&agent, "web"), |state| state == "restarting");
+    agent.must(&["commit", "web", "made"]);
+    agent.must(&["run", "--rm", "made", "sh", "-c", "[ $(wc -l </z) -le $(wc -l </a) ]"]);
 }
