@@ -173,10 +173,14 @@ impl Singles {
     /// Reads what an agent before this one has left.
     pub(crate) fn open(node: Node, role: OwnRole) -> std::io::Result<Self> {
         let spare = node.run_dir.join("records/containers");
+        let has_booted = !spare.exists();
         let newest = Records::open(node.data_dir.join("containers"), spare)?;
         let made = node.data_dir.join("containers/made");
         let made = Records::open(made, node.run_dir.join("records/made"))?;
         let store = Store::new(newest, made);
+        if has_booted {
+            store.give_up_starts()?;
+        }
         let loaded = store.load()?;
         let list = loaded.records.into_iter().map(|mut record| {
             // Its run was over, and this agent takes away what is left of it.

@@ -16,7 +16,9 @@ fn on_each_file_system(test: impl Fn(&mut Agent)) {
         agent.format_data(file_system);
         agent.restart();
         agent.import_busybox();
-        agent.must(&["run", "--name=seed", "busybox", "sh", "-c", "mkdir /v; echo seed >/v/seed"]);
+        let seed = "mkdir -p /few/sub; echo seed >/few/sub/0; ln -s sub/0 /few/link; cp -a /few /many; \
+                    for n in $(seq 99); do echo $n >/many/sub/$n; done";
+        agent.must(&["run", "--name=seed", "busybox", "sh", "-c", seed]);
         agent.must(&["commit", "seed", "seeded"]);
         agent.must(&["rm", "seed"]);
         sync(&agent);
@@ -47,10 +49,41 @@ fn read(agent: &Agent) -> String {
 #[test]
 fn a_volume_that_was_just_filled_is_whole() {
     on_each_file_system(|agent| {
-        agent.must(&["run", "-d", "-v", "named:/v", "seeded", "sleep", "600"]);
-        agent.cut_power();
-        let show = ["run", "--rm", "-v", "named:/v", "busybox", "sh", "-c", "ls -A /v; cat /v/*"];
-        assert_eq!(agent.must(&show), "seed\nseed\n");
+        for folder in ["few", "many"] {
+            let show = format!("cd /{folder}; find . | sort; cat link sub/*");
+            let whole = agent.must(&["run", "--rm", "seeded", "sh", "-c", &show]);
+            let mount = format!("-v{folder}:/{folder}");
+            agent.must(&["run", "-d", &mount, "seeded", "sleep", "600"]);
+            agent.cut_power();
+            assert_eq!(agent.must(&["run", "--rm", &mount, "busybox", "sh", "-c", &show]), whole);
+        }
+    });
+}
+
+#[test]
+fn volumes_stay_made_and_removed() {
+    on_each_file_system(|agent| {
+        for (verb, left) in [("create", "data\n"), ("rm", "")] {
+            agent.must(&["volume", verb, "data"]);
+            agent.cut_power();
+            assert_eq!(agent.must(&["volume", "ls", "-q"]), left);
+        }
+    });
+}
+
+#[test]
+fn what_was_just_started_runs_again_by_its_policy_alone() {
+    on_each_file_system(|agent| {
+        for (policy, left) in [("--restart=always", "running"), ("--restart=no", "exited")] {
+            agent.must(&["create", "--name=web", policy, "busybox", "sleep", "600"]);
+            sync(agent);
+            agent.must(&["start", "web"]);
+            agent.cut_power();
+            // Whatever was begun would have come up by now.
+            agent.must(&["run", "--rm", "busybox", "sleep", "0.5"]);
+            until(left, || listed(agent), |listed| listed.contains(left));
+            agent.must(&["rm", "-f", "web"]);
+        }
     });
 }
 

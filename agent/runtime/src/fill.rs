@@ -24,7 +24,6 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{Dir, FlockOperation, flock};
 use shoal_files::Folder;
-use shoal_files::durable::sync;
 use shoal_files::room::Room;
 
 use crate::init::mounts::mount_layers;
@@ -245,10 +244,9 @@ fn copy_whole<'a>(
     // A disk of the volume's own is its user's to fill.
     let is_agents = files.stat()?.st_dev == rustix::fs::stat(&volume.notes)?.st_dev;
     let room = is_agents.then_some(room);
-    // As the folders of databases are: an owner and a mode need not wait for the whole disk.
+    // As the folders of databases are: an owner and a mode need no notes, which wait for the disk.
     if is_empty(&from)? {
-        copy(&from, files, volume.is_private, room)?;
-        return sync(files).map(|()| None);
+        return copy(&from, files, volume.is_private, room).map(|_| None);
     }
     let mut staging = Staging::make(&volume.notes, files)?;
     let copied = staging.files().and_then(|to| copy(&from, &to, volume.is_private, room));

@@ -296,7 +296,9 @@ impl Containers for ContainersApi {
             let has_ended = state.finished_at.is_some() && state.finished_at != before;
             has_ended || self.singles.is_gone(&single) || !(request.next || single.is_up())
         });
-        Ok(Response::new(WaitContainerResponse { exit_code: ended.await.exit_code }))
+        let exit_code = ended.await.exit_code;
+        self.singles.keep_for_good(&single).await;
+        Ok(Response::new(WaitContainerResponse { exit_code }))
     }
 
     async fn list_containers(

@@ -67,6 +67,7 @@ impl Volumes for VolumesApi {
             let node = singles.node();
             let is_new = node.volumes.find(&name).is_err();
             let made = node.volumes.create(&name, &labels, &options)?;
+            node.volumes.sync(&name)?;
             if is_new {
                 note(singles, "create", &made.name);
             }
@@ -115,6 +116,7 @@ impl Volumes for VolumesApi {
             let of = || Ok(users_of(&name, &users(singles)?));
             singles.node().volumes.remove(&name, of)?;
             note(singles, "destroy", &name);
+            singles.node().volumes.sync(&name)?;
             Ok(v1::RemoveVolumeResponse {})
         })
         .await

@@ -20,6 +20,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use serde::Serialize;
+use shoal_files::durable::sync_entry;
 use shoal_image::remove_tree;
 use shoal_manager::file;
 use shoal_proto::v1::Mount;
@@ -366,6 +367,11 @@ impl Volumes {
             self.names.send_if_modified(|names| names.remove(name));
         }
         remove_tree(&gone).map_err(|source| VolumeError::Files { path: gone, source })
+    }
+
+    /// Waits until the disk has that it is there, or that it has gone.
+    pub(crate) fn sync(&self, name: &str) -> Result<(), VolumeError> {
+        sync_entry(&self.folder(name)).map_err(self.failed(name))
     }
 
     /// Its folder, where the agent has what it knows of it, beside its files; no container sees it.

@@ -230,6 +230,9 @@ async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Op
         }
     }
     let is_over = run.ending() != Ending::Replace;
+    if is_over && single.record().removal() == Removal::None {
+        singles.keep_for_good(&single).await;
+    }
     if is_over && single.record().config.is_some_and(|config| config.auto_remove) {
         if let Some(returned) = returned {
             tokio::time::sleep_until(returned).await;
@@ -247,7 +250,7 @@ fn is_between_runs(single: &Single) -> bool {
 
 /// Records the end and gives back what the run had. The record is on disk first: nothing else tells
 /// an agent that starts anew that it is over, and how it ended.
-async fn end(singles: &Singles, single: &Arc<Single>, run: &Run, exit: Option<ExitStatus>) {
+async fn end(singles: &Singles, single: &Single, run: &Run, exit: Option<ExitStatus>) {
     singles.change(single, |record| {
         let mut state = record.state.clone().unwrap_or_default();
         state.pid = 0;
@@ -273,7 +276,6 @@ async fn end(singles: &Singles, single: &Arc<Single>, run: &Run, exit: Option<Ex
         record.ended = Some(state);
     });
     singles.release(single).await;
-    singles.keep_for_good(single).await;
     singles.change_with_state(single, |record| record.state = record.ended.take());
 }
 

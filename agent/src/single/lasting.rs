@@ -1,5 +1,5 @@
-//! Brings a container's record to the disk: before its command runs, before its end is told, and before anybody is answered
-//! who has changed it (docs/decisions/0036).
+//! Brings a container's record to the disk: before its command runs, after its end, and before anybody is answered
+//! who has changed it or waited for it (docs/decisions/0036).
 
 use std::io;
 use std::sync::Arc;

@@ -90,11 +90,12 @@ impl Singles {
 
     /// Waits until the end of its run is recorded and, where it is to be, it is removed: whoever
     /// hears of the end finds things as they are to be.
-    pub(crate) async fn until_settled(&self, single: &Single) {
+    pub(crate) async fn until_settled(&self, single: &Arc<Single>) {
         let removed = single.record().config.is_some_and(|config| config.auto_remove);
         single
             .until(|state| self.is_gone(single) || (!removed && state.finished_at.is_some()))
             .await;
+        self.keep_for_good(single).await;
     }
 
     /// How the last of that id or name has ended that was removed.

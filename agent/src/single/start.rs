@@ -100,9 +100,13 @@ impl Singles {
         *lock(&single.run) = Arc::default();
         let was_stopped = single.record().stopped_by_user;
         self.change(single, |record| (record.stopped_by_user, record.stopping) = (false, None));
-        let console = self.start_once(single, attach, None).await.inspect_err(|_| {
+        let started = self.start_once(single, attach, None).await;
+        if started.is_err() {
             self.change(single, |record| record.stopped_by_user = was_stopped);
-        })?;
+            // The disk may have been told that it runs.
+            self.keep_for_good(single).await;
+        }
+        let console = started?;
         self.change_state(single, |state| state.restart_count = 0);
         keep::spawn(self, single);
         Ok(console)

@@ -4,7 +4,7 @@
 use std::io;
 
 use prost::Message;
-use shoal_proto::v1::{ContainerRecord, ContainerRestart, ContainerStateInfo, ContainerStatus};
+use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus};
 
 use crate::container::UNKNOWN_END;
 use crate::node::Records;
@@ -47,6 +47,16 @@ impl Store {
         Ok(loaded)
     }
 
+    /// After a boot: a start by hand that the disk tells of may have been over long ago. Only a policy begins another.
+    pub(super) fn give_up_starts(&self) -> io::Result<()> {
+        let is_by_hand = |record: &ContainerRecord| {
+            let status = record.state.as_ref().map(ContainerStateInfo::status);
+            record.restarting && status != Some(ContainerStatus::Restarting)
+        };
+        let all = self.newest.names()?.into_iter().filter_map(|name| read(&self.newest, &name));
+        all.filter(is_by_hand).try_for_each(|record| self.save(&as_lost(record)))
+    }
+
     pub(super) fn save(&self, record: &ContainerRecord) -> io::Result<()> {
         self.newest.save(&record.id, &record.encode_to_vec())
     }
@@ -86,23 +96,17 @@ fn read(records: &Records, name: &str) -> Option<ContainerRecord> {
     (record.id == name).then_some(record)
 }
 
-/// What it is, and whether it is to run after a boot. What else it does by itself, which may be much, waits for no disk.
+/// What it is, whether it was started, and how it came to rest. What else it does by itself, which may be much, waits for no disk.
 fn essence(record: ContainerRecord) -> impl PartialEq {
-    let rests = (has_policy(&record) && record.stopped_by_user, last_end(&record));
-    (record.config, record.networks, record.removal, rests)
+    let has_run = record.state.as_ref().is_some_and(|state| state.started_at.is_some());
+    let life = (has_run || record.restarting, record.stopped_by_user, last_end(&record));
+    (record.config, record.networks, record.removal, life)
 }
 
-/// Whether anything but a person may start it.
-fn has_policy(record: &ContainerRecord) -> bool {
-    let policy = record.config.as_ref().and_then(|config| config.restart).unwrap_or_default();
-    policy.condition() != ContainerRestart::No
-}
-
-/// The state in which its policy has left it.
+/// Its state, where that is an end which no start follows.
 fn last_end(record: &ContainerRecord) -> Option<ContainerStateInfo> {
     let state = record.ended.as_ref().or(record.state.as_ref())?;
-    let is_over = state.status() == ContainerStatus::Exited && !record.restarting;
-    (is_over && has_policy(record)).then(|| state.clone())
+    (state.status() == ContainerStatus::Exited && !record.restarting).then(|| state.clone())
 }
 
 /// It does not run. Its last state is not known, unless that was saved for good.
@@ -111,6 +115,7 @@ fn as_lost(mut record: ContainerRecord) -> ContainerRecord {
     (record.attached, record.restarting, record.stopping, record.ended) =
         (false, false, None, None);
     record.address.clear();
+    record.ports.clear();
     if end.is_some() {
         return ContainerRecord { state: end, ..record };
     }

@@ -239,12 +239,12 @@ pub(super) async fn start(
     })
 }
 
-/// Begins to bring to the disk what an agent finds the task's files by after a power cut, and knows by that it has run.
-fn keep_for_good(node: Node, task: String) -> tokio::task::JoinHandle<()> {
+/// Begins to bring to the disk what an agent finds the task's files by after a power cut, and how far it has come.
+pub(super) fn keep_for_good(node: Node, task: String) -> tokio::task::JoinHandle<()> {
     tokio::task::spawn_blocking(move || {
         let synced = node.statuses.sync(&task).and_then(|()| node.images.sync_snapshot(&task));
         if let Err(error) = synced {
-            tracing::warn!(task.id = task, %error, "a power cut could lose its files");
+            tracing::warn!(task.id = task, %error, "a power cut could lose its state");
         }
     })
 }

@@ -61,6 +61,8 @@ pub(super) async fn run(
         never = fence::follow(&node, &id), if is_fenced => match never {},
     };
     worker.finish(outcome).await;
+    // No manager may be in reach to hear of it.
+    container::keep_for_good(node, id);
 }
 
 struct Worker {

@@ -5,15 +5,17 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use rustix::fs::{
     AtFlags, FileType, Gid, SeekFrom, Stat, Uid, XattrFlags, fchmod, fchown, fgetxattr, flistxattr,
-    flistxattr_query, fsetxattr, futimens, linkat, mkdirat, mknodat, seek, symlinkat, utimensat,
+    flistxattr_query, fsetxattr, futimens, linkat, mkdirat, mknodat, seek, symlinkat, syncfs,
+    utimensat,
 };
 use rustix::io::Errno;
+use shoal_files::durable::sync;
 use shoal_files::room::Room;
 use shoal_files::{Entry, Folder, Links, Walk, device, kind, mode, split, times};
 
@@ -21,9 +23,11 @@ use shoal_files::{Entry, Folder, Links, Walk, device, kind, mode, split, times};
 const RAISING: u32 = 0o6000;
 /// Bytes that are copied between two looks at the disk.
 const PIECE: usize = 4 << 20;
+/// So many files and folders are synced one by one. For more the whole disk is, with all that others have given it to do.
+const FEW: usize = 64;
 const CAPABILITY: &[u8] = b"security.capability";
 
-/// What others make there meanwhile stays theirs. Returns how many names it has met, without those in folders.
+/// What others make there meanwhile stays theirs. Returns when the disk has it all: how many names it has met, without those in folders.
 /// `is_private`: where to. Elsewhere nothing comes along that gives rights to whoever finds it.
 /// `room` watches the disk, where that is the agent's: an image can have the same files copied to a thousand volumes.
 pub(super) fn copy(
@@ -33,7 +37,13 @@ pub(super) fn copy(
     room: Option<&mut Room>,
 ) -> io::Result<usize> {
     let open = (PathBuf::new(), Rc::new(to.plain(Path::new(""))?));
-    Copier { to, links: Links::new(), open, is_private, room }.copy(from)
+    let mut copier = Copier { to, links: Links::new(), open, is_private, room, made: Vec::new() };
+    let names = copier.copy(from)?;
+    match copier.made.len() > FEW {
+        true => syncfs(to)?,
+        false => copier.made.iter().try_for_each(sync)?,
+    }
+    Ok(names)
 }
 
 /// A folder that is being filled: it becomes like its source at the end, as its times change with that.
@@ -51,6 +61,8 @@ struct Copier<'a> {
     open: (PathBuf, Rc<Folder>),
     is_private: bool,
     room: Option<&'a mut Room>,
+    /// Files and folders, up to one more than [`FEW`].
+    made: Vec<OwnedFd>,
 }
 
 impl Copier<'_> {
@@ -110,6 +122,9 @@ impl Copier<'_> {
 
     /// Extended attributes take room too: a megabyte for each file, on some file systems.
     fn dress(&mut self, source: impl AsFd, made: impl AsFd, found: &Stat) -> io::Result<()> {
+        if self.made.len() <= FEW {
+            self.made.push(made.as_fd().try_clone_to_owned()?);
+        }
         match become_like(source, made, found, self.is_private)? {
             0 => Ok(()),
             bytes => self.take(bytes),

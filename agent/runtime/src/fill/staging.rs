@@ -14,7 +14,7 @@ use std::path::Path;
 
 use rustix::fs::{
     AtFlags, Dir, Gid, Mode, RenameFlags, Uid, fchmod, fchown, futimens, mkdirat, renameat,
-    renameat_with, statat, syncfs, unlinkat,
+    renameat_with, statat, unlinkat,
 };
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
@@ -126,8 +126,6 @@ impl<'a> Staging<'a> {
     /// All is copied: so many names, without those that are in folders. From now on it comes to its place, whatever
     /// happens.
     pub(super) fn mark_whole(&mut self, names: usize) -> io::Result<()> {
-        // Each file by itself would wait for the journal.
-        syncfs(&self.folder)?;
         self.note.whole = Some(names);
         self.note.write(self.notes)
     }
