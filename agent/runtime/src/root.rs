@@ -223,7 +223,7 @@ impl Root {
 }
 
 /// Does it without rights over others' files.
-fn without_rights<T>(work: impl FnOnce() -> T) -> io::Result<T> {
+pub(crate) fn without_rights<T>(work: impl FnOnce() -> T) -> io::Result<T> {
     let permitted = sys::permitted_capabilities()?;
     sys::set_capabilities(permitted & !OVER_FILES, permitted, 0)?;
     let done = work();

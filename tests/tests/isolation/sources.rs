@@ -272,3 +272,27 @@ fn an_overlay_of_the_hosts_folders_is_the_hosts_for_a_container_with_users_of_it
     let done = lab.run(&["--userns", "remapped", "-v", "over:/d"], &["sh", "-c", script]);
     assert!(done.stdout == "private\n" && !share.join("upper/own").exists(), "{done:?}");
 }
+
+#[test]
+fn a_root_of_the_containers_choice_lends_it_no_rights_of_an_execs() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["closed", "etc", "bin"]);
+    fs::write(share.join("closed/users"), "root:x:0:0::/secret:\n").unwrap();
+    fs::set_permissions(share.join("closed"), PermissionsExt::from_mode(0o700)).unwrap();
+    symlink("../closed/users", share.join("etc/passwd")).unwrap();
+    fs::copy("/bin/busybox", share.join("bin/sh")).unwrap();
+    let (mount, image) = (format!("-v{text}:/h"), lab.plain());
+    let home = |options: &[&str], before: &[&str]| {
+        let run = ["run", "-d", "--security-opt=apparmor=unconfined", &mount];
+        let script = ["sh", "-c", "mount --bind /h / && echo ready && exec sleep 600"];
+        let id = lab.agent.must(&[&run, options, &[&image], before, &script].concat());
+        until("it is ready", || lab.ctl(&["logs", id.trim()]), |log| log.stdout == "ready\n");
+        lab.ctl(&["exec", id.trim(), "sh", "-c", "echo $HOME"])
+    };
+    let shown = home(&["--userns=remapped", "--cap-add=SYS_ADMIN"], &[]);
+    assert!(shown.code == 0 && !shown.stdout.contains("secret"), "{shown:?}");
+    let nobody = ["-u1000", "--security-opt=seccomp=unconfined", "--init"];
+    let shown = home(&nobody[..2], &["unshare", "-rm"]);
+    assert!(shown.stderr.contains("--init"), "{shown:?}");
+    assert_eq!(home(&nobody, &["unshare", "-rm"]).code, 0);
+}

@@ -20,7 +20,7 @@ use shoal_files::excerpt::excerpt;
 use super::terminal;
 use super::user::{self, Identity};
 use crate::plan::{ExecRequest, Plan};
-use crate::root::{NULL, Procfs, Root};
+use crate::root::{NULL, Procfs, Root, without_rights};
 use crate::seccomp::Program;
 use crate::sys::{self, Forked, Successor};
 
@@ -159,6 +159,7 @@ pub(crate) fn prepare_exec(plan: &Plan, request: &ExecRequest) -> Result<Prepare
     let cwd = if request.cwd.is_empty() { own_cwd } else { PathBuf::from(&request.cwd) };
     let user = if request.user.is_empty() { &plan.user } else { &request.user };
     let args = request.args.clone();
+    plan.ids.map(super::ownership::make_as).transpose()?;
     let mut prepared = build(&root, plan, process, args, env, cwd, user, false)?;
     if request.privileged {
         prepared.capabilities = u64::MAX;
@@ -183,7 +184,14 @@ fn build(
         return Err("no command: neither the image nor the service names one".to_owned());
     }
     let mounts = plan.spec.mounts().as_deref().unwrap_or_default();
-    let identity = user::resolve(root, mounts, user, &plan.additional_groups)?;
+    let resolve = || user::resolve(root, mounts, user, &plan.additional_groups);
+    let identity = match plan.ids {
+        // One that may mount can make a folder of the host's its root.
+        Some(_) => {
+            without_rights(resolve).map_err(|error| format!("read its users: {error}"))??
+        }
+        None => resolve()?,
+    };
     let has = |env: &[String], name: &str| {
         env.iter().any(|entry| entry.split_once('=').is_some_and(|(key, _)| key == name))
     };

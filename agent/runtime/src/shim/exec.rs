@@ -275,7 +275,15 @@ fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, St
         let open = |kind| sys::namespace_of(init.pid(), kind);
         let users = plan.ids.map(|_| open("user")).transpose()?;
         let entered = Entered { cgroups: open("cgroup")?, pids: open("pid")?, users, cgroup };
-        let now = [open("uts")?, open("ipc")?, open("net")?, open("mnt")?];
+        let mounts = open("mnt")?;
+        // Any user may have arranged those, and would say who the command is and what it runs.
+        if plan.ids.is_none() && !sys::is_of_own_users(&mounts)? {
+            return Err(std::io::Error::other(
+                "its first process has moved to mounts of a user namespace that it has made; \
+                 with --init that is not the first",
+            ));
+        }
+        let now = [open("uts")?, open("ipc")?, open("net")?, mounts];
         // Its number has not been another's meanwhile.
         init.signal(0)?;
         now.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;
