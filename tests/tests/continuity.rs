@@ -667,3 +667,28 @@ fn a_services_long_lines_are_shown() {
     let logs = agent.must(&["service", "logs", "--raw", "long"]);
     assert_eq!((logs.lines().count(), logs.len()), (256, 250 * 22_001 + 5 * 1_000_001 + 5));
 }
+
+#[test]
+fn a_job_that_was_done_out_of_reach_is_not_done_again_there() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let (manager, worker) = (&cluster.managers[0], &cluster.workers[0]);
+    let create = ["service", "create", "-d", "--name=job", "--mode=replicated-job"];
+    let script = "echo ran; until [ -e /go ]; do sleep 0.1; done";
+    let rest =
+        ["--restart-delay=0s", "--constraint=node.role==worker", "busybox", "sh", "-c", script];
+    manager.must(&[&create[..], &rest].concat());
+    let tasks = || manager.must(&["service", "ps", "--format", "{{.CurrentState}}", "job"]);
+    until("it runs", tasks, |all| all.contains("Running"));
+    cluster.switch.plug(2, false);
+    // It may end with its container.
+    let _ = worker.ctl(&["exec", worker.must(&["ps", "-q"]).trim(), "touch", "/go"]);
+    until("another waits", tasks, |all| all.contains("Pending"));
+    cluster.switch.plug(2, true);
+    let is_over = |line: &str| line.starts_with("Complete") || line.starts_with("Shutdown");
+    until("both are over", tasks, |all| all.lines().all(is_over));
+    assert_eq!(said(manager, "job"), ["ran"]);
+}

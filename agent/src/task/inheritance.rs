@@ -125,6 +125,15 @@ fn stand_in(node: &Node, task: &Task) -> Option<String> {
     super::all(node).into_iter().filter(is_later).max_by_key(made).map(|one| one.id)
 }
 
+/// Whether the task is of a job, and another of its slot and run has ended well on this node.
+pub(super) fn is_done_here(node: &Node, task: &Task) -> bool {
+    let is_complete = |one: &Task| {
+        node.statuses.status(&one.id).is_some_and(|status| status.state() == TaskState::Complete)
+    };
+    let is_retry = task.job_iteration > 0 && !task.predecessors.is_empty();
+    is_retry && super::all(node).iter().any(|one| is_same_slot(one, task) && is_complete(one))
+}
+
 pub(super) fn is_same_slot(one: &Task, other: &Task) -> bool {
     (&one.service_id, one.slot, one.job_iteration)
         == (&other.service_id, other.slot, other.job_iteration)

@@ -2,7 +2,7 @@
 //! reports is also on disk, so that an agent that starts anew knows how far the task was.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use nix::sys::signal::Signal;
 use shoal_proto::image_name;
@@ -19,6 +19,8 @@ use crate::node::{Node, shorten};
 
 /// What a task says while its hooks run.
 const HOOKS: &str = "runs its post_start hooks";
+/// For the managers to hear that a job was done while this node was out of their reach.
+const HEARD: Duration = Duration::from_secs(30);
 
 /// Why a task ends before its container does.
 pub(super) enum Refusal {
@@ -163,6 +165,11 @@ impl Worker {
         tokio::select! {
             () = disowned::until_ended(&self.node, &self.task) => {}
             () = Self::until_unwanted(&mut desired) => return Err(Refusal::Unwanted),
+        }
+        if inheritance::is_done_here(&self.node, &self.task)
+            && tokio::time::timeout(HEARD, Self::until_unwanted(&mut desired)).await.is_ok()
+        {
+            return Err(Refusal::Unwanted);
         }
         // Before it counts as started, as an agent that starts anew would take it for lost.
         self.until_on_disk().await?;

@@ -194,6 +194,15 @@ impl Run<'_> {
     ) {
         if has_completed(self.service, tasks) {
             self.completed += 1;
+            // It was made while nobody knew of that.
+            let is_spare = |task: &&&Arc<Task>| {
+                task.job_iteration == self.service.job.iteration
+                    && task.state() < TaskState::Starting
+            };
+            for task in tasks.iter().filter(is_spare) {
+                let reason = || "the task before it has done the work".to_owned();
+                stop(task, TaskState::Shutdown, reason, context, changes);
+            }
             if let Some(done) = tasks.iter().rfind(|task| task.state() == TaskState::Complete) {
                 spend(&files::passed_by(done, tasks, true), context, changes);
             }
