@@ -11,11 +11,12 @@ use shoal_runtime::RuntimeError;
 use tokio::task::JoinSet;
 
 use super::run::Ending;
-use super::{Single, SingleError, Singles};
+use super::{Single, SingleError, Singles, lock};
 use crate::container;
 
 /// For the end of what was killed.
 const KILL_PATIENCE: Duration = Duration::from_secs(10);
+const HURRY_AGAIN: Duration = Duration::from_millis(200);
 
 /// The image's stop signal, if it names one.
 fn image_signal(record: &ContainerRecord) -> Option<String> {
@@ -58,11 +59,14 @@ impl Singles {
     async fn hurry(&self, single: &Single, grace: Option<Duration>) -> Infallible {
         let spec = single.record().config.and_then(|config| config.spec).unwrap_or_default();
         tokio::time::sleep(grace.unwrap_or_else(|| container::longest_stop(&spec))).await;
-        if single.record().stopping.is_some() {
-            // Where this fails, that one is waited for.
-            let _ = self.kill(single, Signal::SIGKILL as i32).await;
+        loop {
+            if lock(&single.record).stopping.is_some() {
+                // Where this fails, that one is waited for.
+                let _ = self.kill(single, Signal::SIGKILL as i32).await;
+            }
+            // Several may stand in line.
+            tokio::time::sleep(HURRY_AGAIN).await;
         }
-        std::future::pending().await
     }
 
     /// Stops all with their host: an agent that begins with it starts those that are to run then.
