@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use shoal_tests::{Agent, skip, turn, until};
 
 /// Does it on a node that has an image with files for a volume, and nothing left to write.
+#[allow(clippy::print_stderr)] // a failure shows where it was
 fn on_each_file_system(test: impl Fn(&mut Agent)) {
     let _turn = turn();
     if skip() {

@@ -30,6 +30,8 @@ pub(crate) struct Root {
     users: Option<IdRange>,
     /// What no path may do, besides leading out.
     refused: ResolveFlags,
+    /// See [`Self::chosen`].
+    is_chosen: bool,
 }
 
 /// What a container's root, who is this user of the host's, may not make.
@@ -57,6 +59,7 @@ impl Root {
             folder,
             users: None,
             refused: ResolveFlags::empty(),
+            is_chosen: false,
         })
     }
 
@@ -68,6 +71,12 @@ impl Root {
     /// The same where paths may not do that.
     pub(crate) fn refusing(self, refused: ResolveFlags) -> Self {
         Self { refused, ..self }
+    }
+
+    /// The same where the container has made it its root. It may be a folder of the host's: nothing is read there by rights over
+    /// others' files.
+    pub(crate) fn chosen(self) -> Self {
+        Self { is_chosen: true, ..self }
     }
 
     fn try_clone(&self) -> io::Result<Self> {
@@ -178,6 +187,10 @@ impl Root {
             }
             (false, false) => self.folder.resolve(path, flags, own),
         };
+        let open = |flags| match self.is_chosen {
+            true => without_rights(|| open(flags))?,
+            false => open(flags),
+        };
         // To open a device may do something, and the image says what is there.
         if !File::from(open(OFlags::PATH)?).metadata()?.is_file() {
             return Err(io::ErrorKind::InvalidData.into());
@@ -223,7 +236,7 @@ impl Root {
 }
 
 /// Does it without rights over others' files.
-pub(crate) fn without_rights<T>(work: impl FnOnce() -> T) -> io::Result<T> {
+fn without_rights<T>(work: impl FnOnce() -> T) -> io::Result<T> {
     let permitted = sys::permitted_capabilities()?;
     sys::set_capabilities(permitted & !OVER_FILES, permitted, 0)?;
     let done = work();

@@ -12886,7 +12886,7 @@ pub struct BuildSsh {
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub socket: ::prost::alloc::string::String,
-    /// As stat(2) gives them: whatever else is at that path when a command needs it is refused.
+    /// As stat(2) gives them: a socket with others is refused.
     #[prost(uint64, tag = "3")]
     pub device: u64,
     #[prost(uint64, tag = "4")]

@@ -296,3 +296,35 @@ fn a_root_of_the_containers_choice_lends_it_no_rights_of_an_execs() {
     assert!(shown.stderr.contains("--init"), "{shown:?}");
     assert_eq!(home(&nobody, &["unshare", "-rm"]).code, 0);
 }
+
+#[test]
+fn who_joins_a_container_gets_no_mounts_of_its_choice() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["dev", "dev/shm"]);
+    let memory = Mounted(share.join("dev/shm"));
+    assert!(
+        Command::new("mount").args(["-ttmpfs", "t"]).arg(&memory.0).status().unwrap().success()
+    );
+    fs::write(memory.0.join("file"), "secret").unwrap();
+    fs::set_permissions(share.join("dev"), PermissionsExt::from_mode(0o700)).unwrap();
+    let (mount, image) = (format!("-v{text}:/h"), lab.plain());
+    let loose = ["--security-opt=apparmor=unconfined", "--security-opt=seccomp=unconfined"];
+    let script = "mount --rbind /h/dev /dev && mount --bind /etc/hosts /proc/uptime && \
+                  echo ready && exec sleep 600";
+    let run = ["run", "-d", "--name=first", "--ipc=shareable", "-u1000", &mount];
+    lab.agent.must(&[&run[..], &loose, &[&image, "unshare", "-rm", "sh", "-c", script]].concat());
+    until("it is ready", || lab.ctl(&["logs", "first"]), |log| log.stdout == "ready\n");
+    let read = [("--ipc", "/dev/shm/file"), ("--pid", "/proc/uptime")].map(|(kind, file)| {
+        lab.ctl(&["run", "--rm", "-u1000", kind, "container:first", &image, "cat", file]).stdout
+    });
+    assert_eq!(read, ["", ""]);
+}
+
+#[test]
+fn with_users_of_its_own_a_container_may_close_its_list_of_them() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    lab.agent.must(&["run", "-d", "--name=web", "--userns=remapped", &lab.plain(), "sleep", "600"]);
+    let close = "cd /etc; echo app:x:7:8::/: >passwd; chown 7 passwd; chmod 600 passwd";
+    lab.agent.must(&["exec", "web", "sh", "-c", close]);
+    assert_eq!(lab.agent.must(&["exec", "-uapp", "web", "id", "-g"]), "8\n");
+}

@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
+use nix::sys::stat::fstat;
 use nix::unistd::{
     Gid, Uid, dup2_stderr, dup2_stdin, dup2_stdout, setgroups, setresgid, setresuid,
 };
@@ -20,7 +21,7 @@ use shoal_files::excerpt::excerpt;
 use super::terminal;
 use super::user::{self, Identity};
 use crate::plan::{ExecRequest, Plan};
-use crate::root::{NULL, Procfs, Root, without_rights};
+use crate::root::{NULL, Procfs, Root};
 use crate::seccomp::Program;
 use crate::sys::{self, Forked, Successor};
 
@@ -149,9 +150,19 @@ fn exec_env(mut env: Vec<String>, had_terminal: bool, request: &ExecRequest) -> 
     env
 }
 
-/// Reads a further command for a container that runs, whose root is this process's.
-pub(crate) fn prepare_exec(plan: &Plan, request: &ExecRequest) -> Result<Prepared, String> {
-    let root = Root::own().map_err(|error| format!("open the root: {error}"))?;
+/// Reads a further command for a container that runs, whose root is this process's. `given`: device and inode of the root that it
+/// began with.
+pub(crate) fn prepare_exec(
+    plan: &Plan,
+    request: &ExecRequest,
+    given: Option<(u64, u64)>,
+) -> Result<Prepared, String> {
+    let mut root = Root::own().map_err(|error| format!("open the root: {error}"))?;
+    let is_given = fstat(&root).is_ok_and(|found| Some((found.st_dev, found.st_ino)) == given);
+    if let Some(ids) = plan.ids.filter(|_| !is_given) {
+        super::ownership::make_as(ids)?;
+        root = root.chosen();
+    }
     let process = plan.spec.process().as_ref().ok_or("the spec names no process")?;
     let own = process.env().clone().unwrap_or_default();
     let env = exec_env(own, plan.terminal, request);
@@ -159,7 +170,6 @@ pub(crate) fn prepare_exec(plan: &Plan, request: &ExecRequest) -> Result<Prepare
     let cwd = if request.cwd.is_empty() { own_cwd } else { PathBuf::from(&request.cwd) };
     let user = if request.user.is_empty() { &plan.user } else { &request.user };
     let args = request.args.clone();
-    plan.ids.map(super::ownership::make_as).transpose()?;
     let mut prepared = build(&root, plan, process, args, env, cwd, user, false)?;
     if request.privileged {
         prepared.capabilities = u64::MAX;
@@ -184,14 +194,7 @@ fn build(
         return Err("no command: neither the image nor the service names one".to_owned());
     }
     let mounts = plan.spec.mounts().as_deref().unwrap_or_default();
-    let resolve = || user::resolve(root, mounts, user, &plan.additional_groups);
-    let identity = match plan.ids {
-        // One that may mount can make a folder of the host's its root.
-        Some(_) => {
-            without_rights(resolve).map_err(|error| format!("read its users: {error}"))??
-        }
-        None => resolve()?,
-    };
+    let identity = user::resolve(root, mounts, user, &plan.additional_groups)?;
     let has = |env: &[String], name: &str| {
         env.iter().any(|entry| entry.split_once('=').is_some_and(|(key, _)| key == name))
     };

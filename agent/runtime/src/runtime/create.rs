@@ -144,11 +144,15 @@ impl Runtime {
         if let (Some(network), None) = (&network, user) {
             check_owner_of_network(network, request.capabilities)?;
         }
+        let processes = open(pid, "mnt")?;
+        if let (Some(mounts), None) = (&processes, user) {
+            check_owner_of_mounts(mounts)?;
+        }
         let entered = [network, open(ipc, "ipc")?, open(uts, "uts")?, open(cgroup, "cgroup")?];
         Ok(Joined {
             entered: entered.into_iter().flatten().collect(),
             pids,
-            processes: open(pid, "mnt")?,
+            processes,
             shared_memory: open(ipc, "mnt")?,
         })
     }
@@ -253,6 +257,18 @@ fn check_owner_of_network(network: &fs::File, capabilities: u64) -> Result<(), R
              add --userns remapped"
                 .to_owned(),
         )),
+    }
+}
+
+/// What is mounted in another container's /proc comes along with it, and in a user namespace anybody may have put it there.
+fn check_owner_of_mounts(mounts: &fs::File) -> Result<(), RuntimeError> {
+    match sys::is_of_own_users(mounts) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(RuntimeError::Invalid(
+            "the container whose processes it joins has its mounts in a user namespace, and could put any files in their /proc"
+                .to_owned(),
+        )),
+        Err(source) => Err(RuntimeError::System { what: "find out whose mounts are", source }),
     }
 }
 

@@ -222,7 +222,7 @@ fn start(
             nix::unistd::setsid().map_err(|error| format!("new session: {error}"))?;
             process::announce(plan, &own)?;
             container.leave_the_host(&failure_in)?;
-            let prepared = process::prepare_exec(plan, request)?;
+            let prepared = process::prepare_exec(plan, request, container.root)?;
             container.enter_for_good()?;
             Ok(prepared)
         };
@@ -264,6 +264,8 @@ struct Entered {
     users: Option<fs::File>,
     /// Its group in the v2 hierarchy.
     cgroup: Option<fs::File>,
+    /// Device and inode of the root that it began with.
+    root: Option<(u64, u64)>,
 }
 
 /// Joins the container's v1 groups, then its namespaces but for those that are entered for good. Each by its file: a handle
@@ -271,10 +273,12 @@ struct Entered {
 fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, String> {
     settings.enter_v1_groups()?;
     let cgroup = settings.open_cgroup_of(init.pid())?;
+    let root = rustix::fs::stat(settings.dir.join(super::BARE_ROOT)).ok();
+    let root = root.map(|found| (found.st_dev, found.st_ino));
     let enter = || {
         let open = |kind| sys::namespace_of(init.pid(), kind);
         let users = plan.ids.map(|_| open("user")).transpose()?;
-        let entered = Entered { cgroups: open("cgroup")?, pids: open("pid")?, users, cgroup };
+        let entered = Entered { cgroups: open("cgroup")?, pids: open("pid")?, users, cgroup, root };
         let mounts = open("mnt")?;
         // Any user may have arranged those, and would say who the command is and what it runs.
         if plan.ids.is_none() && !sys::is_of_own_users(&mounts)? {
