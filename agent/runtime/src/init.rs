@@ -19,7 +19,7 @@ mod shared_memory;
 pub(crate) mod terminal;
 pub(crate) mod user;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -110,10 +110,7 @@ fn prepare(
     let dir = &settings.dir;
     settings.enter_v1_groups()?;
     nix::unistd::setsid().map_err(say("new session"))?;
-    let path = Plan::path(dir);
-    let text = fs::read(&path).map_err(|error| format!("read {}: {error}", path.display()))?;
-    let plan: Plan =
-        serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))?;
+    let plan = Plan::read(dir)?;
     if plan.cgroup_namespace {
         unshare(CloneFlags::CLONE_NEWCGROUP).map_err(say("new cgroup namespace"))?;
     }

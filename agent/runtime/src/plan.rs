@@ -78,6 +78,14 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    /// That of the container with this folder.
+    pub(crate) fn read(dir: &Path) -> Result<Self, String> {
+        let path = Self::path(dir);
+        let text =
+            std::fs::read(&path).map_err(|error| format!("read {}: {error}", path.display()))?;
+        serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))
+    }
+
     pub(crate) fn path(dir: &Path) -> PathBuf {
         dir.join("plan.json")
     }

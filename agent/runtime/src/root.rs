@@ -30,8 +30,16 @@ pub(crate) struct Root {
     users: Option<IdRange>,
     /// What no path may do, besides leading out.
     refused: ResolveFlags,
-    /// See [`Self::chosen`].
-    is_chosen: bool,
+    trusted: Trusted,
+}
+
+/// What [`Root::read`] reads by rights over others' files.
+#[derive(Clone, Copy)]
+pub(crate) enum Trusted {
+    All,
+    /// The root's own mount.
+    Image,
+    Nothing,
 }
 
 /// What a container's root, who is this user of the host's, may not make.
@@ -59,7 +67,7 @@ impl Root {
             folder,
             users: None,
             refused: ResolveFlags::empty(),
-            is_chosen: false,
+            trusted: Trusted::All,
         })
     }
 
@@ -73,10 +81,9 @@ impl Root {
         Self { refused, ..self }
     }
 
-    /// The same where the container has made it its root. It may be a folder of the host's: nothing is read there by rights over
-    /// others' files.
-    pub(crate) fn chosen(self) -> Self {
-        Self { is_chosen: true, ..self }
+    /// The same of a container that may have put folders of the host's anywhere else.
+    pub(crate) fn trusting(self, trusted: Trusted) -> Self {
+        Self { trusted, ..self }
     }
 
     fn try_clone(&self) -> io::Result<Self> {
@@ -187,9 +194,10 @@ impl Root {
             }
             (false, false) => self.folder.resolve(path, flags, own),
         };
-        let open = |flags| match self.is_chosen {
-            true => without_rights(|| open(flags))?,
-            false => open(flags),
+        let is_mounted = mounts.contains(&folder) || mounts.contains(&path);
+        let open = |flags| match (self.trusted, is_mounted) {
+            (Trusted::All, _) | (Trusted::Image, false) => open(flags),
+            _ => without_rights(|| open(flags))?,
         };
         // To open a device may do something, and the image says what is there.
         if !File::from(open(OFlags::PATH)?).metadata()?.is_file() {
@@ -201,7 +209,6 @@ impl Root {
         if !found.is_file() || found.len() > MOST_READ {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let is_mounted = mounts.contains(&path) || mounts.contains(&folder);
         if is_mounted && found.mode() & libc::S_IROTH == 0 {
             return Err(io::ErrorKind::PermissionDenied.into());
         }

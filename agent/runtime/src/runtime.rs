@@ -167,8 +167,7 @@ impl Runtime {
     #[must_use]
     pub fn users(&self, id: &str) -> Option<IdRange> {
         self.check_exists(id).ok()?;
-        let plan = fs::read(Plan::path(&self.dir(id))).ok()?;
-        serde_json::from_slice::<Plan>(&plan).ok()?.ids
+        Plan::read(&self.dir(id)).ok()?.ids
     }
 
     /// The host's numbers of its processes.

@@ -16,7 +16,7 @@ use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, s
 
 pub(crate) use libraries::libraries;
 pub(crate) use process::{
-    End, Forked, Process, Successor, clone3, fork, is_of_own_users, namespace_of, reap,
+    End, Forked, Process, Successor, clone3, fork, is_of_own_users, namespace_of, owner_of, reap,
     send_signal, wait, wait_among_all,
 };
 

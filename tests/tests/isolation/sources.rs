@@ -295,6 +295,15 @@ fn a_root_of_the_containers_choice_lends_it_no_rights_of_an_execs() {
     let shown = home(&nobody[..2], &["unshare", "-rm"]);
     assert!(shown.stderr.contains("--init"), "{shown:?}");
     assert_eq!(home(&nobody, &["unshare", "-rm"]).code, 0);
+
+    fs::rename(share.join("closed/users"), share.join("closed/passwd")).unwrap();
+    fs::write(share.join("users"), "").unwrap();
+    let run = ["run", "-d", "--name=web", "--userns=remapped", "--cap-add=SYS_ADMIN", &mount];
+    let users = format!("-v{text}/users:/etc/passwd");
+    let rest = ["--security-opt=apparmor=unconfined", &users, &image, "sleep", "600"];
+    lab.agent.must(&[&run[..], &rest].concat());
+    lab.agent.must(&["exec", "web", "mount", "--bind", "/h/closed", "/etc"]);
+    assert_ne!(lab.agent.must(&["exec", "web", "sh", "-c", "echo $HOME"]), "/secret\n");
 }
 
 #[test]
@@ -318,6 +327,13 @@ fn who_joins_a_container_gets_no_mounts_of_its_choice() {
         lab.ctl(&["run", "--rm", "-u1000", kind, "container:first", &image, "cat", file]).stdout
     });
     assert_eq!(read, ["", ""]);
+    for (rights, code) in [("--cap-drop=SYS_ADMIN", 0), ("--cap-add=SYS_ADMIN", 125)] {
+        let other =
+            lab.agent.must(&["run", "-d", "--userns=remapped", rights, &image, "sleep", "600"]);
+        let pid = format!("--pid=container:{}", other.trim());
+        lab.agent.ends(code, &["run", "--rm", &pid, &image, "true"]);
+        lab.agent.ends(code, &["run", "--rm", "--userns=remapped", &pid, &image, "true"]);
+    }
 }
 
 #[test]

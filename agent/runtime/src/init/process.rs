@@ -21,7 +21,7 @@ use shoal_files::excerpt::excerpt;
 use super::terminal;
 use super::user::{self, Identity};
 use crate::plan::{ExecRequest, Plan};
-use crate::root::{NULL, Procfs, Root};
+use crate::root::{NULL, Procfs, Root, Trusted};
 use crate::seccomp::Program;
 use crate::sys::{self, Forked, Successor};
 
@@ -159,9 +159,9 @@ pub(crate) fn prepare_exec(
 ) -> Result<Prepared, String> {
     let mut root = Root::own().map_err(|error| format!("open the root: {error}"))?;
     let is_given = fstat(&root).is_ok_and(|found| Some((found.st_dev, found.st_ino)) == given);
-    if let Some(ids) = plan.ids.filter(|_| !is_given) {
+    if let Some(ids) = plan.ids {
         super::ownership::make_as(ids)?;
-        root = root.chosen();
+        root = root.trusting(if is_given { Trusted::Image } else { Trusted::Nothing });
     }
     let process = plan.spec.process().as_ref().ok_or("the spec names no process")?;
     let own = process.env().clone().unwrap_or_default();

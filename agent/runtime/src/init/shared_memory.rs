@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, setns};
-use rustix::fs::{OFlags, ResolveFlags};
+use rustix::fs::OFlags;
 
 use crate::root::Root;
 use crate::sys;
@@ -30,16 +30,7 @@ pub(super) fn within<T>(namespace: &File, find: impl FnOnce() -> io::Result<T>) 
 
 fn find() -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY;
-    let mut found = Root::own()?.open_plain(Path::new("/"), flags)?;
-    for name in ["dev", "shm"] {
-        // One that may mount can put a folder of the host's on the way that is closed to it.
-        let is_images = rustix::fs::fstatfs(&found)?.f_type == libc::OVERLAYFS_SUPER_MAGIC;
-        if !is_images && rustix::fs::fstat(&found)?.st_mode & libc::S_IXOTH == 0 {
-            let why = "the container whose IPC is shared has closed the way to its /dev/shm";
-            return Err(io::Error::other(why));
-        }
-        found = shoal_files::resolve(found, Path::new(name), flags, ResolveFlags::NO_SYMLINKS)?;
-    }
+    let found = Root::own()?.open_plain(Path::new("/dev/shm"), flags)?;
     if rustix::fs::fstatfs(&found)?.f_type != libc::TMPFS_MAGIC {
         let why = "the container whose IPC is shared has no shared memory there";
         return Err(io::Error::other(why));

@@ -144,17 +144,41 @@ impl Runtime {
         if let (Some(network), None) = (&network, user) {
             check_owner_of_network(network, request.capabilities)?;
         }
-        let processes = open(pid, "mnt")?;
-        if let (Some(mounts), None) = (&processes, user) {
-            check_owner_of_mounts(mounts)?;
-        }
+        let mounts = |shared: &Namespace| match shared {
+            Namespace::Of(other) => self.mounts_to_share(other).map(Some),
+            Namespace::Private | Namespace::Host => Ok(None),
+        };
         let entered = [network, open(ipc, "ipc")?, open(uts, "uts")?, open(cgroup, "cgroup")?];
         Ok(Joined {
             entered: entered.into_iter().flatten().collect(),
             pids,
-            processes,
-            shared_memory: open(ipc, "mnt")?,
+            processes: mounts(pid)?,
+            shared_memory: mounts(ipc)?,
         })
+    }
+
+    /// The mount namespace of a container whose /proc or /dev/shm is to be looked for with all rights. Not one that somebody with
+    /// fewer can arrange.
+    fn mounts_to_share(&self, id: &str) -> Result<fs::File, RuntimeError> {
+        let mounts = self.namespace(id, "mnt")?.0;
+        let plan = Plan::read(&self.dir(id)).map_err(RuntimeError::Setup)?;
+        let may_mount =
+            CapabilitySet::from_bits_retain(plan.capabilities).contains(CapabilitySet::SYS_ADMIN);
+        let is_as_given = || {
+            // Users that it was given are a child of the host's.
+            Ok(sys::is_of_own_users(&mounts)?
+                || plan.ids.is_some()
+                    && !may_mount
+                    && sys::is_of_own_users(&sys::owner_of(&mounts)?)?)
+        };
+        match is_as_given() {
+            Ok(true) => Ok(mounts),
+            Ok(false) => Err(RuntimeError::Invalid(
+                "the container that it joins may mount in a user namespace, and could show it any files as /proc or /dev/shm"
+                    .to_owned(),
+            )),
+            Err(source) => Err(RuntimeError::System { what: "find out whose mounts are", source }),
+        }
     }
 
     /// The network namespace of a container, which must run.
@@ -257,18 +281,6 @@ fn check_owner_of_network(network: &fs::File, capabilities: u64) -> Result<(), R
              add --userns remapped"
                 .to_owned(),
         )),
-    }
-}
-
-/// What is mounted in another container's /proc comes along with it, and in a user namespace anybody may have put it there.
-fn check_owner_of_mounts(mounts: &fs::File) -> Result<(), RuntimeError> {
-    match sys::is_of_own_users(mounts) {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(RuntimeError::Invalid(
-            "the container whose processes it joins has its mounts in a user namespace, and could put any files in their /proc"
-                .to_owned(),
-        )),
-        Err(source) => Err(RuntimeError::System { what: "find out whose mounts are", source }),
     }
 }
 

@@ -5,7 +5,6 @@ use std::fs;
 use std::io::Write;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
@@ -129,7 +128,7 @@ fn exec(
         serde_json::from_slice(payload).map_err(|error| format!("exec request: {error}"))?;
     let limit = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms));
     let until = limit.and_then(|limit| begun.checked_add(limit));
-    let plan = read_plan(&settings.dir)?;
+    let plan = Plan::read(&settings.dir)?;
     let own = Root::own().and_then(|host| host.procfs()).map_err(|error| error.to_string())?;
     let container = enter(settings, init, &plan)?;
     let starting = start(&container, &plan, &request, own)?;
@@ -248,12 +247,6 @@ fn fail(report: OwnedFd, failure: &ExecFailure) -> ! {
     let _ = report.write_all(&[failure.code]);
     let _ = report.write_all(failure.message.as_bytes());
     sys::exit_now(failure.code.into())
-}
-
-fn read_plan(dir: &Path) -> Result<Plan, String> {
-    let path = Plan::path(dir);
-    let text = fs::read(&path).map_err(|error| format!("read {}: {error}", path.display()))?;
-    serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// A container that this process is in, but for what only the command enters.

@@ -26,11 +26,15 @@ pub(crate) fn is_of_own_users(namespace: &File) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
         own => own?,
     };
+    Ok(owner_of(namespace)?.metadata()?.ino() == own.ino())
+}
+
+/// The user namespace that a namespace belongs to.
+pub(crate) fn owner_of(namespace: &File) -> io::Result<File> {
     // SAFETY: takes no argument.
     let owner = check(unsafe { libc::ioctl(namespace.as_raw_fd(), libc::NS_GET_USERNS) }.into())?;
     // SAFETY: the call has made it, and nothing else has it.
-    let owner = unsafe { File::from_raw_fd(owner as RawFd) };
-    Ok(owner.metadata()?.ino() == own.ino())
+    Ok(unsafe { File::from_raw_fd(owner as RawFd) })
 }
 
 /// Who `fork` or `clone3` returned to.
