@@ -692,3 +692,34 @@ fn a_job_that_was_done_out_of_reach_is_not_done_again_there() {
     until("both are over", tasks, |all| all.lines().all(is_over));
     assert_eq!(said(manager, "job"), ["ran"]);
 }
+
+#[test]
+fn a_refused_task_leaves_only_volumes_that_it_has_not_run_with() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let manager = &cluster.managers[0];
+    let source = manager.dir().join("source");
+    let mount = format!("--mount=type=bind,source={},target=/source", source.display());
+    fs::create_dir(&source).unwrap();
+    make(manager, "db", "100ms", &[&mount]);
+    until(
+        "it has written",
+        || manager.ctl(&["exec", "db.1", "ls", "/keep/own"]),
+        |ls| ls.code == 0,
+    );
+    fs::remove_dir(&source).unwrap();
+    crash(manager, "db");
+    make(manager, "new", "100ms", &["-d", &mount]);
+    let nodes = |name| {
+        let list =
+            || manager.must(&["service", "ps", "--format", "{{.Node}} {{.CurrentState}}", name]);
+        let tasks = until("it is refused", list, |tasks| tasks.matches("Rejected").count() >= 4);
+        ["m1 ", "w1 "].iter().filter(|node| tasks.contains(**node)).count()
+    };
+    assert_eq!((nodes("db"), nodes("new")), (1, 2));
+    fs::create_dir(&source).unwrap();
+    assert_eq!(found_at_start(manager, "db", 2), "start kept own");
+}

@@ -23,6 +23,8 @@ pub(super) struct Inheritance {
     pub(super) afresh: &'static str,
     /// As [`TaskStatus::has_anonymous_volumes`].
     pub(super) has_anonymous_volumes: bool,
+    /// A task before it has run with such volumes here.
+    pub(super) were_volumes_used: bool,
 }
 
 /// Hands over the files of the first lineage that is here and that nobody is writing to. Others stay as they are: the slot
@@ -96,7 +98,13 @@ pub(super) async fn take_over(
         Some(_) => "new files: the ones before are gone",
     };
     let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
-    Ok(Inheritance { lineage: lineage.unwrap_or(own), afresh, has_anonymous_volumes })
+    let were_volumes_used = here.iter().any(|(_, status)| status.has_anonymous_volumes);
+    Ok(Inheritance {
+        lineage: lineage.unwrap_or(own),
+        afresh,
+        has_anonymous_volumes,
+        were_volumes_used,
+    })
 }
 
 /// Marks the volumes that a task only keeps for a rollback: its own spec and image have no place for them.

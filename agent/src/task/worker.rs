@@ -185,9 +185,11 @@ impl Worker {
         self.status.has_anonymous_volumes = inherited.has_anonymous_volumes;
         self.status.container_id.clone_from(&self.task.id);
         self.keep();
-        let pid = container::start(&self.node, &self.task, &self.networks, prepared, &self.desired)
-            .await?;
-        self.status.pid = pid;
+        let pid =
+            container::start(&self.node, &self.task, &self.networks, prepared, &self.desired).await;
+        // Those that nobody has written to keep no slot on a node that can't start it.
+        self.status.has_anonymous_volumes &= pid.is_ok() || inherited.were_volumes_used;
+        self.status.pid = pid?;
         let started_at = SystemTime::now();
         match self.post_start().await? {
             Some(end) => Ok(end),

@@ -183,7 +183,7 @@ impl Kind {
 
     /// Where an attempt before it has left its files, while it may go there: what it had written to
     /// its image's files and to volumes without a name is nowhere else. Where it was sent away from, and
-    /// where it keeps being refused, it does not go back to.
+    /// where it keeps being refused and has no such volumes, it does not go back to.
     fn home(
         &mut self,
         store: &Store,
@@ -195,15 +195,16 @@ impl Kind {
         let was_refused = earlier().max_by_key(|one| one.order())?.state() == TaskState::Rejected;
         let has_files = earlier().any(|one| one.had_container());
         earlier().filter(|last| last.had_container() || !has_files).find_map(|last| {
-            // Other preferences are not worth a volume.
-            let is_placed_anew =
-                last.spec.placement != task.spec.placement && !last.status.has_anonymous_volumes;
+            // Other preferences are not worth a volume, nor is a refusal: any login can take a port.
+            let may_leave = !last.status.has_anonymous_volumes;
+            let is_placed_anew = may_leave && last.spec.placement != task.spec.placement;
             if last.moving || last.makes_room() || is_placed_anew {
                 return None;
             }
             let index = loads.index_of(last.node?)?;
             let load = loads.at(index);
-            let refuses = was_refused && load.fails((self.service, self.spec_version), now);
+            let refuses =
+                may_leave && was_refused && load.fails((self.service, self.spec_version), now);
             let handed_over = self.handed_over(store, task, load.node.id);
             let fits = filter::refusal(self, task, load, handed_over.as_ref()).is_none();
             (fits && !refuses).then_some(index)
