@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
+use std::process::Command;
 use std::time::Instant;
 
 use serde_json::Value;
@@ -93,6 +94,13 @@ fn a_node_whose_disk_is_full_says_so_and_gets_nothing_new() {
     manager.must(&["service", "scale", "app_web=4"]);
     until_places(&cluster, "it gets some", &[("m1", 2), ("w1", 2)]);
     manager.must(&["stack", "rm", "app"]);
+
+    // Too few for a task.
+    let data = cluster.workers[0].dir().join("data");
+    let disk = rustix::fs::statvfs(&data).unwrap();
+    let inodes = format!("remount,nr_inodes={}", disk.f_files - disk.f_ffree + 10);
+    assert!(Command::new("mount").args(["-o", &inodes]).arg(&data).status().unwrap().success());
+    until("few inodes are none", row, |row| row.contains("Ready (disk full)"));
 }
 
 #[test]

@@ -16,6 +16,8 @@ const FULL: u64 = 8 << 20;
 /// So much is to be free before it takes tasks again, so that one that is nearly full does not come and
 /// go.
 const ROOM: u64 = 2 * FULL;
+/// The same of files, one for each so many bytes: a task takes some dozens.
+const BYTES_PER_FILE: u64 = 64 << 10;
 
 /// Never ends.
 pub(crate) async fn watch(node: &Node, role: &OwnRole) {
@@ -58,7 +60,7 @@ pub(crate) async fn keep_room(node: &Node) {
     }
 }
 
-/// Why nothing more fits on the folder's disk; none when `least` bytes and a few files do, or when nobody
+/// Why nothing more fits on the folder's disk; none when `least` bytes and their share of files do, or when nobody
 /// can tell.
 fn full(dir: &Path, least: u64) -> Option<String> {
     let disk = statvfs(dir).ok()?;
@@ -69,8 +71,9 @@ fn full(dir: &Path, least: u64) -> Option<String> {
         return Some(format!("disk full: {free} of {all} are free in {dir}; free some space"));
     }
     // Some file systems have no bound, and say 0 of 0.
-    (disk.files() > 0 && disk.files_available() == 0)
-        .then(|| format!("disk full: {dir} takes no more files; remove some"))
+    (disk.files() > 0 && disk.files_available() < least / BYTES_PER_FILE).then(|| {
+        format!("disk full: {dir} takes only {} more files; remove some", disk.files_available())
+    })
 }
 
 #[cfg(test)]
