@@ -32,7 +32,7 @@ use tokio::sync::watch;
 pub(crate) use history::History;
 pub(crate) use network::{port_warning, shown_ports};
 pub(crate) use place::{Attached, networks};
-use run::Run;
+use run::{Requests, Run};
 use store::Store;
 pub(crate) use target::Target;
 
@@ -99,6 +99,7 @@ pub(crate) struct Single {
     settings: tokio::sync::Mutex<()>,
     /// The newest.
     run: Mutex<Arc<Run>>,
+    requests: Requests,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -116,6 +117,7 @@ impl Single {
             busy: tokio::sync::Mutex::default(),
             settings: tokio::sync::Mutex::default(),
             run: Mutex::default(),
+            requests: Requests::default(),
         })
     }
 
@@ -125,6 +127,12 @@ impl Single {
 
     pub(crate) fn state(&self) -> ContainerStateInfo {
         lock(&self.record).state.clone().unwrap_or_default()
+    }
+
+    /// Whether it is being started or stopped.
+    fn is_on_its_way(&self) -> bool {
+        let record = lock(&self.record);
+        record.restarting || record.stopping.is_some()
     }
 
     pub(crate) fn name(&self) -> String {

@@ -164,16 +164,7 @@ async fn finish(singles: Singles, single: Arc<Single>, unfinished: Unfinished) {
             singles.remove(&single, false, true).await.map_err(|error| error.to_string())
         }
         Unfinished::Restart => {
-            let started = singles.restart(&single, grace, signal).await;
-            let config = single.record().config.unwrap_or_default();
-            // Whoever wanted it has gone with the agent before.
-            if started.is_err()
-                && config.auto_remove
-                && let Err(error) = singles.remove(&single, false, true).await
-            {
-                tracing::warn!(container.id = single.id, %error, "can't remove it");
-            }
-            started.map_err(|failure| failure.message)
+            singles.restart(&single, grace, signal).await.map_err(|failure| failure.message)
         }
         Unfinished::Stop => {
             singles.stop(&single, grace, signal).await.map_err(|error| error.to_string())
@@ -237,10 +228,7 @@ async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Op
         if let Some(returned) = returned {
             tokio::time::sleep_until(returned).await;
         }
-        // Not one that somebody has started again meanwhile.
-        if let Err(error) = singles.remove(&single, false, true).await {
-            tracing::warn!(container.id = single.id, %error, "can't remove it");
-        }
+        singles.remove_ended(&single).await;
     }
 }
 

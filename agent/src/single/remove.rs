@@ -26,10 +26,10 @@ impl Singles {
             let stay = !volumes || record.removal() == Removal::WithoutVolumes;
             record.set_removal(if stay { Removal::WithoutVolumes } else { Removal::WithVolumes });
         };
-        if force && single.record().stopping.is_some() {
-            // If that stop is a restart's, no start follows.
+        if force && single.is_on_its_way() {
+            // No start follows.
             self.change(single, mark);
-            // That stop may have any time left. Where this fails, it is waited for.
+            // A stop may have any time left, and a hook has no limit. Where this fails, it is waited for.
             let _ = self.kill(single, nix::libc::SIGKILL).await;
         }
         let _busy = single.busy.lock().await;
@@ -71,6 +71,14 @@ impl Singles {
         // Those who wait for its removal.
         single.changed.send_modify(|count| *count += 1);
         record.map_err(|error| failed("its record", error.to_string()))
+    }
+
+    /// Removes one that is to go with its end (`--rm`), unless somebody has started it again meanwhile.
+    pub(super) async fn remove_ended(&self, single: &Arc<Single>) {
+        let is_to_go = single.record().config.is_some_and(|config| config.auto_remove);
+        if is_to_go && let Err(error) = self.remove(single, false, true).await {
+            tracing::warn!(container.id = single.id, %error, "can't remove it");
+        }
     }
 
     /// Its addresses are free once it is gone; when no manager is in reach, some time later.

@@ -8,7 +8,7 @@ use shoal_proto::time::timestamp;
 use shoal_proto::v1::{ContainerRecord, ContainerStatus, Removal};
 use shoal_runtime::{ConsoleReader, ConsoleWriter, ContainerState, Namespace};
 
-use super::run::{Ending, Run};
+use super::run::{Ending, Request, Run};
 use super::{Single, SingleError, Singles, keep, lock, now};
 use crate::container::{self, Place, StartError, Wanted};
 
@@ -52,8 +52,9 @@ impl Singles {
         single: &Arc<Single>,
         attach: Option<bool>,
     ) -> Result<Option<Console>, Failure> {
+        let request = single.requests.next();
         let _busy = single.busy.lock().await;
-        self.start_new(single, attach).await
+        self.start_new(single, request, attach).await
     }
 
     /// Ends the run that there is, and begins another.
@@ -63,21 +64,24 @@ impl Singles {
         grace: Option<Duration>,
         signal: Option<i32>,
     ) -> Result<(), Failure> {
-        let _busy = single.busy.lock().await;
+        let request = single.requests.next();
+        let busy = single.busy.lock().await;
+        if single.requests.is_cancelled(request) {
+            return Err(killed());
+        }
         // An agent that begins meanwhile brings it up again.
         self.change(single, |record| {
             record.restarting = true;
             record.stopping = Some(super::stop::pending(grace, signal));
         });
-        let was_up = single.is_up();
         self.stop_now(single, grace, signal, Ending::Replace).await;
-        let started = match was_up && single.run().ending() == Ending::Stop {
-            true => Err("the container was killed meanwhile, and stays stopped".to_owned().into()),
-            false => self.start_new(single, None).await,
-        };
+        let started = self.start_new(single, request, None).await;
         self.change(single, |record| record.restarting = false);
-        if started.is_ok() {
-            self.note(single, "restart", &[]);
+        drop(busy);
+        match started {
+            Ok(_) => self.note(single, "restart", &[]),
+            // The keeper of the run before has left that to the next.
+            Err(_) => self.remove_ended(single).await,
         }
         started.map(drop)
     }
@@ -86,6 +90,7 @@ impl Singles {
     async fn start_new(
         &self,
         single: &Arc<Single>,
+        request: Request,
         attach: Option<bool>,
     ) -> Result<Option<Console>, Failure> {
         if single.record().removal() != Removal::None {
@@ -97,12 +102,19 @@ impl Singles {
         if single.is_up() {
             return Ok(None);
         }
-        *lock(&single.run) = Arc::default();
-        let was_stopped = single.record().stopped_by_user;
-        self.change(single, |record| (record.stopped_by_user, record.stopping) = (false, None));
+        // At one time: a kill comes before this, or finds the run and the start that it is to end.
+        let mut was_stopped = None;
+        self.change(single, |record| {
+            if !single.requests.is_cancelled(request) {
+                *lock(&single.run) = Arc::default();
+                was_stopped = Some(std::mem::take(&mut record.stopped_by_user));
+                (record.restarting, record.stopping) = (true, None);
+            }
+        });
+        let was_stopped = was_stopped.ok_or_else(killed)?;
         let started = self.start_once(single, attach, None).await;
         if started.is_err() {
-            self.change(single, |record| record.stopped_by_user = was_stopped);
+            self.change(single, |record| record.stopped_by_user |= was_stopped);
             // The disk may have been told that it runs.
             self.keep_for_good(single).await;
         }
@@ -244,6 +256,10 @@ impl Singles {
             self.shared.placing.notify_one();
         }
     }
+}
+
+fn killed() -> Failure {
+    "the container was killed meanwhile, and stays stopped".to_owned().into()
 }
 
 fn begin_run(record: &mut ContainerRecord, pid: u32, started_at: SystemTime) {

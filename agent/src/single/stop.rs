@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use shoal_proto::time::proto_duration;
-use shoal_proto::v1::{ContainerRecord, ContainerStatus, PendingStop};
+use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, PendingStop};
 use shoal_runtime::RuntimeError;
 use tokio::task::JoinSet;
 
-use super::run::Ending;
-use super::{Single, SingleError, Singles, lock};
+use super::run::{Ending, Request};
+use super::{Single, SingleError, Singles};
 use crate::container;
 
 /// For the end of what was killed.
@@ -29,6 +29,10 @@ pub(super) fn pending(grace: Option<Duration>, signal: Option<i32>) -> PendingSt
     PendingStop { grace: grace.map(proto_duration), signal }
 }
 
+fn not_running(single: &Single) -> SingleError {
+    SingleError::Conflict(format!("container {} is not running", single.name()))
+}
+
 impl Singles {
     /// The stop signal, the grace time, then SIGKILL for everything. Waits until it has ended;
     /// fine when it has already.
@@ -38,10 +42,11 @@ impl Singles {
         grace: Option<Duration>,
         signal: Option<i32>,
     ) -> Result<(), SingleError> {
+        let request = single.requests.next();
         let _busy = tokio::select! {
             biased;
             busy = single.busy.lock() => busy,
-            never = self.hurry(single, grace) => match never {},
+            never = self.hurry(single, request, grace) => match never {},
         };
         let was_up = single.is_up();
         self.change(single, |record| {
@@ -55,14 +60,19 @@ impl Singles {
         Ok(())
     }
 
-    /// Cuts an earlier stop or restart short that waits for longer than the grace time of this one. Never ends.
-    async fn hurry(&self, single: &Single, grace: Option<Duration>) -> Infallible {
+    /// Cuts an earlier stop or start short that takes longer than the grace time of this one. Never ends.
+    async fn hurry(
+        &self,
+        single: &Single,
+        request: Request,
+        grace: Option<Duration>,
+    ) -> Infallible {
         let spec = single.record().config.and_then(|config| config.spec).unwrap_or_default();
         tokio::time::sleep(grace.unwrap_or_else(|| container::longest_stop(&spec))).await;
         loop {
-            if lock(&single.record).stopping.is_some() {
+            if single.is_on_its_way() {
                 // Where this fails, that one is waited for.
-                let _ = self.kill(single, Signal::SIGKILL as i32).await;
+                let _ = self.kill_for(single, request, Signal::SIGKILL as i32).await;
             }
             // Several may stand in line.
             tokio::time::sleep(HURRY_AGAIN).await;
@@ -111,45 +121,66 @@ impl Singles {
         container::stop(self.node(), &single.id, &spec.pre_stop, signal, grace, ended).await;
     }
 
+    /// Sends a signal. After SIGKILL and its stop signal no start follows that was asked for before.
     pub(crate) async fn kill(&self, single: &Single, number: i32) -> Result<(), SingleError> {
+        self.kill_for(single, single.requests.next(), number).await
+    }
+
+    async fn kill_for(
+        &self,
+        single: &Single,
+        request: Request,
+        number: i32,
+    ) -> Result<(), SingleError> {
         let record = single.record();
         let spec = record.config.as_ref().and_then(|config| config.spec.clone());
         let own =
             container::stop_signal(&spec.unwrap_or_default(), image_signal(&record).as_deref());
-        let is_end = number == Signal::SIGKILL as i32 || number == own;
-        let is_between_runs = single.state().status() == ContainerStatus::Restarting;
-        if !is_between_runs {
-            self.running(single)?;
-        }
-        if is_end || is_between_runs {
+        let is_kill = number == Signal::SIGKILL as i32;
+        let is_end = is_kill || number == own;
+        // At one time, and before the signal: its end, and its next run, may come before the answer does.
+        let mut found = None;
+        self.change(single, |record| {
+            let is_between_runs = match record.state.as_ref().map(ContainerStateInfo::status) {
+                Some(ContainerStatus::Running | ContainerStatus::Paused) => false,
+                Some(ContainerStatus::Restarting) => true,
+                _ if is_end && record.restarting => true,
+                _ => return,
+            };
+            let run = single.run();
             // As docker kill: an end that somebody wanted.
-            self.change(single, |record| {
+            if is_end || is_between_runs {
+                single.requests.cancel_before(request);
+                run.end(Ending::Stop);
                 record.stopped_by_user = true;
-                // No start follows a restart's stop, nor by the next agent.
+                // No start follows a restart's stop by the next agent either.
                 record.restarting &= is_between_runs;
-                if number == Signal::SIGKILL as i32 || is_between_runs {
-                    record.stopping = Some(pending(Some(Duration::ZERO), None));
-                }
-            });
-            single.run().end(Ending::Stop);
-        }
+            }
+            if is_kill || is_between_runs {
+                record.stopping = Some(pending(Some(Duration::ZERO), None));
+            }
+            found = Some((run, is_between_runs));
+        });
+        let (run, is_between_runs) = found.ok_or_else(|| not_running(single))?;
+        let is_replaced = || !Arc::ptr_eq(&run, &single.run());
         if is_between_runs {
             // It may be on its way up.
-            let ended = || async { drop(single.until(|_| !single.is_up()).await) };
-            container::kill(self.node(), &single.id, ended).await;
+            let is_over = |_: &_| !single.may_run() || is_replaced();
+            container::kill(self.node(), &single.id, || async {
+                drop(single.until(is_over).await)
+            })
+            .await;
             return Ok(());
         }
-        // Both before the signal: its end, and its next run, may come before the answer does.
-        let run = single.run();
         self.note(single, "kill", &[("signal", number.to_string())]);
         match container::send_signal(self.node(), &single.id, number).await {
             // It has just ended by itself.
             Ok(()) | Err(RuntimeError::Missing(_)) => {}
             Err(error) => return Err(SingleError::Failed(error.to_string())),
         }
-        if number == Signal::SIGKILL as i32 {
+        if is_kill {
             // As Docker does: whoever starts it next would find that it runs.
-            let is_over = |_: &_| !single.is_up() || !Arc::ptr_eq(&run, &single.run());
+            let is_over = |_: &_| !single.is_up() || is_replaced();
             let killed =
                 container::killed(self.node(), || async { drop(single.until(is_over).await) });
             if tokio::time::timeout(KILL_PATIENCE, killed).await.is_err() {
@@ -165,7 +196,7 @@ impl Singles {
     pub(crate) fn running(&self, single: &Single) -> Result<(), SingleError> {
         match single.state().status() {
             ContainerStatus::Running | ContainerStatus::Paused => Ok(()),
-            _ => Err(SingleError::Conflict(format!("container {} is not running", single.name()))),
+            _ => Err(not_running(single)),
         }
     }
 

@@ -13,6 +13,18 @@ use super::{start, state};
 
 /// An agent whose container `web` is being started by its policy, for as long as `seen/held` is there.
 fn with_a_held_restart() -> Agent {
+    let agent = with_a_hook();
+    fs::write(agent.dir().join("seen/end"), "").unwrap();
+    until_held(&agent);
+    agent
+}
+
+fn until_held(agent: &Agent) {
+    until("it is started again", || agent.dir().join("seen/held").exists(), |is_held| *is_held);
+}
+
+/// An agent whose container `web` runs until there is `seen/end`; its next start is held.
+fn with_a_hook() -> Agent {
     let mut agent = start();
     let seen = agent.dir().join("seen");
     let mount = format!("-v{}:/seen", seen.display());
@@ -31,8 +43,6 @@ fn with_a_held_restart() -> Agent {
     spec.post_start.push(Hook { command, ..Hook::default() });
     fs::write(path, record.encode_to_vec()).unwrap();
     agent.restart();
-    fs::write(seen.join("end"), "").unwrap();
-    until("it is started again", || seen.join("held").exists(), |is_held| *is_held);
     agent
 }
 
@@ -156,6 +166,54 @@ fn a_later_end_goes_before_a_restart_or_stop_that_waits() {
             agent.must(&["rm", "web"]);
         }
     }
+}
+
+#[test]
+fn a_kill_ends_a_start_by_hand_and_those_that_wait_behind_it() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = with_a_hook();
+    let first = spawn(&agent, &["restart", "-t0", "web"]);
+    until_held(&agent);
+    let waiting = [&["restart", "-t0", "web"][..], &["start", "web"]].map(|ask| spawn(&agent, ask));
+    // Nothing tells that they wait.
+    std::thread::sleep(Duration::from_secs(2));
+    agent.must(&["kill", "web"]);
+    fs::remove_file(agent.dir().join("seen/held")).unwrap();
+    assert_eq!(waiting.map(|mut start| start.wait().unwrap().success()), [false; 2]);
+    end(first);
+    assert_eq!(state(&agent, "web"), "exited");
+    assert!(!agent.dir().join("seen/held").exists(), "it was started once more");
+}
+
+#[test]
+fn no_hook_holds_up_a_stop_or_a_removal() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    for ask in [["stop", "-t1", "web"], ["rm", "-f", "web"]] {
+        let agent = with_a_held_restart();
+        let asked = std::cell::RefCell::new(spawn(&agent, &ask));
+        let ended = until("it returns", || asked.borrow_mut().try_wait().unwrap(), Option::is_some);
+        assert!(ended.unwrap().success(), "{ask:?}");
+        assert_eq!(agent.must(&["ps", "-q"]), "", "{ask:?}");
+    }
+}
+
+#[test]
+fn one_that_goes_with_its_end_does_so_when_its_restart_fails() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    agent.must(&["run", "-d", "--rm", "--name=web", "busybox", "sleep", "600"]);
+    agent.must(&["exec", "web", "rm", "/bin/sleep"]);
+    agent.ends(1, &["restart", "-t0", "web"]);
+    assert_eq!(agent.must(&["ps", "-aq"]), "");
 }
 
 #[test]
