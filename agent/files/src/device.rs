@@ -24,13 +24,18 @@ const BITS: u32 = 9;
 /// The first that is too high for one of the two.
 const END: u32 = 1 << BITS;
 
+/// Whether it is one that every container may open.
+#[must_use]
+pub fn is_harmless(kind: FileType, number: Dev) -> bool {
+    let (major, minor) = (major(number), minor(number));
+    kind == FileType::CharacterDevice && (major == TERMINALS || HARMLESS.contains(&(major, minor)))
+}
+
 /// The number that a device of others' is made with. Overlayfs's whiteouts stay what they are.
 #[must_use]
 pub fn inert(kind: FileType, number: Dev) -> Dev {
     let (major, minor) = (major(number), minor(number));
-    let is_harmless = kind == FileType::CharacterDevice
-        && (major == TERMINALS || HARMLESS.contains(&(major, minor)));
-    if is_harmless || major == NOBODYS {
+    if is_harmless(kind, number) || major == NOBODYS {
         number
     } else if major < END && minor < END {
         makedev(NOBODYS, major << BITS | minor)

@@ -18,6 +18,7 @@ mod resolve;
 pub mod room;
 pub mod shared;
 mod walk;
+pub mod way;
 pub mod written;
 
 pub use attributes::{Attributes, is_portable};

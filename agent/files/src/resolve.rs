@@ -17,7 +17,7 @@ use crate::kind;
 /// Bytes of a path (limits.h).
 pub const MAX_PATH: usize = 4095;
 /// Links that one path may lead through (path_resolution(7)).
-const MAX_LINKS: usize = 40;
+pub(crate) const MAX_LINKS: usize = 40;
 /// Names of a path and its links that are looked up here: as many as a path can have by itself.
 const MAX_NAMES: usize = MAX_PATH.div_ceil(2);
 

@@ -23,6 +23,9 @@ const FOLDER: u8 = b'w';
 const GUARDED: u8 = b'g';
 const SINGLE_FILE: u8 = b'f';
 const PROJECT: u8 = b'p';
+const SOURCE: u8 = b's';
+/// After each half of such an entry. No text has it (RFC 3629).
+const END_OF_PATH: u8 = 0xff;
 
 /// Absolute paths without links.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -35,6 +38,9 @@ pub struct Written {
     pub files: BTreeSet<PathBuf>,
     /// Folders whose compose files the operator has taken for his own, written or not (docs/decisions/0035).
     pub projects: BTreeSet<PathBuf>,
+    /// Sources of mounts that have links on their way, as they were written, each with a place that it was let lead to
+    /// (docs/decisions/0037).
+    pub sources: BTreeSet<(String, String)>,
 }
 
 impl Written {
@@ -67,6 +73,7 @@ impl Written {
                 [GUARDED, rest @ ..] => written.guarded.insert(path(rest)),
                 [SINGLE_FILE, rest @ ..] => written.files.insert(path(rest)),
                 [PROJECT, rest @ ..] => written.projects.insert(path(rest)),
+                [SOURCE, rest @ ..] => pair(rest).is_some_and(|one| written.sources.insert(one)),
                 _ => continue,
             };
         }
@@ -87,6 +94,12 @@ impl Written {
                 bytes.extend([0, kind]);
                 // No path has a zero, and what follows one would be another entry.
                 bytes.extend(path.as_os_str().as_bytes().iter().take_while(|byte| **byte != 0));
+            }
+        }
+        for (source, place) in self.sources.iter().filter(|(source, _)| !source.contains('\0')) {
+            bytes.extend([0, SOURCE]);
+            for path in [source, place] {
+                bytes.extend(path.bytes().chain([END_OF_PATH]));
             }
         }
         bytes
@@ -110,6 +123,7 @@ impl Written {
             guarded: &guarded - &other.guarded,
             files: &self.files - &other.files,
             projects: &self.projects - &other.projects,
+            sources: &self.sources - &other.sources,
         }
     }
 
@@ -127,16 +141,22 @@ impl Written {
             guarded: of(&self.guarded),
             files: of(&self.files),
             projects: of(&self.projects),
+            sources: BTreeSet::new(),
         }
     }
 
     /// Whether whoever may have made a link had all of the place that it leads to. Neither path passes a link.
     #[must_use]
     pub fn lets_lead(&self, link: &Path, place: &Path) -> bool {
-        let innermost = link.ancestors().skip(1).find(|folder| self.folders.contains(*folder));
         let is_kept = |part: &PathBuf| place.starts_with(part) || part.starts_with(place);
-        innermost
+        self.around(link)
             .is_none_or(|folder| place.starts_with(folder) && !self.guarded.iter().any(is_kept))
+    }
+
+    /// The innermost of the folders that something is in.
+    #[must_use]
+    pub fn around<'a>(&self, path: &'a Path) -> Option<&'a Path> {
+        path.ancestors().skip(1).find(|folder| self.folders.contains(*folder))
     }
 
     /// Takes in what the other has.
@@ -145,13 +165,22 @@ impl Written {
         self.guarded.extend(other.guarded);
         self.files.extend(other.files);
         self.projects.extend(other.projects);
+        self.sources.extend(other.sources);
     }
 
     /// Paths of all kinds.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.folders.len() + self.guarded.len() + self.files.len() + self.projects.len()
+        let paths = [&self.folders, &self.guarded, &self.files, &self.projects];
+        paths.map(BTreeSet::len).iter().sum::<usize>() + self.sources.len()
     }
+}
+
+/// None for an entry that was cut off: its place would be a folder around the real one.
+fn pair(bytes: &[u8]) -> Option<(String, String)> {
+    let mut paths = bytes.strip_suffix(&[END_OF_PATH])?.split(|byte| *byte == END_OF_PATH);
+    let mut next = || String::from_utf8(paths.next()?.to_vec()).ok();
+    Some((next()?, next()?))
 }
 
 /// A folder and what is in it, by the paths from there.
@@ -194,7 +223,12 @@ mod tests {
             guarded: [Path::new(folder).join("a\nb")].into(),
             files: [Path::new(folder).join("file")].into(),
             projects: [folder.into()].into(),
+            sources: [("/link".to_owned(), folder.to_owned())].into(),
         };
+        let whole = of("/srv/one").encode();
+        for length in 0..whole.len() {
+            assert_eq!(Written::decode(&whole[..length]).sources, [].into());
+        }
         let bytes = [&of("/srv/one").encode()[..7], &of("/srv/two").encode()].concat();
         let read = Written::decode(&bytes);
         assert_eq!(of("/srv/two").additions_to(&read), Written::default());

@@ -346,6 +346,8 @@ pub const TOP_ALONE: &str = "shoal.top-alone";
 /// How the option begins that says which part of a bind mount's source is meant.
 pub(crate) const PART: &str = "shoal.part=";
 
+/// An option of a bind mount: there is no link on the way to its source.
+pub const PLAIN_SOURCE: &str = "shoal.plain-source";
 /// An option beside [`part`]: there is no link on the way to it at all.
 pub const NO_LINKS: &str = "shoal.no-links";
 

@@ -4,12 +4,13 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Stat, fstat, major, minor};
+use shoal_files::way::Way;
 use shoal_files::{Folder, Walk, kind};
 use shoal_proto::v1::{self, ContainerSpec};
 use shoal_runtime::spec::Device;
 
 use super::cdi::DeviceNode;
-use super::sources::{Source, Sources};
+use super::sources::Sources;
 
 const READ_WRITE_MAKE: &str = "rwm";
 
@@ -47,7 +48,7 @@ pub(super) fn number(path: &Path) -> Result<(i64, i64), String> {
 }
 
 /// A device; or all that a folder has, such as /dev/snd.
-fn one_or_folder(wanted: &v1::Device, source: &Source) -> Result<Vec<Device>, String> {
+fn one_or_folder(wanted: &v1::Device, source: &Way) -> Result<Vec<Device>, String> {
     let path = &wanted.host_path;
     let failed = |error: std::io::Error| format!("device {path}: {error}");
     let opened = source.open().map_err(failed)?;
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     fn found(host_path: &str, container_path: &str) -> Result<Vec<Device>, String> {
-        let source = Source::Apart(host_path.into());
+        let source = Way::of(Path::new(host_path)).unwrap();
         let (host_path, container_path) = (host_path.to_owned(), container_path.to_owned());
         one_or_folder(&v1::Device { host_path, container_path, access: "r".to_owned() }, &source)
     }

@@ -9,7 +9,7 @@ use oci_spec::runtime::Mount as OciMount;
 use rustix::fs::FileType;
 use shoal_files::MAX_PATH;
 use shoal_files::excerpt::excerpt;
-use shoal_files::{Folder, kind, split};
+use shoal_files::{Folder, device, kind, split};
 use shoal_image::{Snapshot, remove_tree};
 use shoal_proto::host_path::names_file;
 use shoal_proto::tmpfs;
@@ -17,7 +17,7 @@ use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
 
 use super::images;
-use super::sources::{Source, Sources, plain};
+use super::sources::{Sources, plain};
 use crate::node::{Node, Volumes};
 use crate::task::payloads;
 
@@ -123,7 +123,7 @@ pub(crate) async fn provide_volumes(
         });
         let volumes = volumes.collect::<Result<Vec<_>, String>>()?;
         let sources = Sources::of(&node, &id, &all, &spec)?;
-        sources.list(&node, &id)?;
+        sources.list(&id)?;
         let mut held = Vec::new();
         let provided = volumes.into_iter().map(|(mount, mut files, name)| {
             // What is filled is what is mounted.
@@ -242,7 +242,7 @@ pub(super) fn with_files(mut mounts: Vec<OciMount>, files: &[OciMount]) -> Vec<O
 /// The sources of `all` of a container's mounts, once those that are `asked` for are there. A folder that is missing is not known
 /// as one that it writes to, and a replica may have left a link in it by the time that it is mounted.
 pub(super) fn made_sources<'a>(
-    node: &Node,
+    node: &'a Node,
     container: &str,
     asked: &[Mount],
     all: &'a [Mount],
@@ -254,17 +254,17 @@ pub(super) fn made_sources<'a>(
     binds.sort_by_key(|one| Path::new(&one.source).components().count());
     for mount in binds {
         let path = plain(PathBuf::from(&mount.source));
-        // Before the sources are judged: what comes to be later may be a replica's.
-        let Some(there) = path.ancestors().find(|one| one.exists()).filter(|one| *one != path)
-        else {
+        // What a link to nothing is to lead to may be on a disk that is not mounted.
+        let nearest = path.ancestors().find(|one| one.symlink_metadata().is_ok());
+        if nearest.is_none_or(|there| there == path || !there.exists()) {
             continue;
-        };
+        }
         let source = Sources::of(node, container, all, spec)?.find(mount)?;
         let source = source.filter(|_| mount.create_host_path).ok_or_else(|| missing(mount))?;
         if names_file(&mount.source) || names_file(&mount.target) {
             return Err(format!("{}, and no folder is made in a file's place", missing(mount)));
         }
-        source.make(there).map_err(|error| format!("{}: {error}", mount.source))?;
+        source.make_folders().map_err(|error| format!("{}: {error}", mount.source))?;
     }
     Sources::of(node, container, all, spec)
 }
@@ -291,8 +291,7 @@ fn build_one(
 ) -> Result<OciMount, String> {
     let target = Path::new(&mount.target);
     let access = if mount.read_only { "ro" } else { "rw" };
-    let bind = |source: Source, subpath: &str, options: &[&str]| {
-        let (source, further) = source.mounted(subpath, sources.is_part_of_writable(mount));
+    let bind = |(source, further): (PathBuf, Vec<String>), options: &[&str]| {
         let options = options.iter().copied().chain(further.iter().map(String::as_str));
         spec::mount("bind", &source, target, &options.collect::<Vec<_>>())
     };
@@ -308,11 +307,14 @@ fn build_one(
                 None if made_of.is_of_host() => {}
                 None => options.push("idmap"),
             }
-            let source = of_host.unwrap_or_else(|| Source::Apart(node.volumes.path(&name)));
-            bind(source, &mount.subpath, &options)
+            let own = node.volumes.path(&name);
+            match of_host {
+                Some(way) => bind(sources.mounted(mount, way)?, &options),
+                None => bind((own.clone(), sources.part(mount, &own)?), &options),
+            }
         }
         (MountType::Bind, of_host) => {
-            let source = of_host.filter(Source::exists).ok_or_else(|| missing(mount))?;
+            let way = of_host.filter(|way| way.place.exists()).ok_or_else(|| missing(mount))?;
             let propagation = match mount.propagation.as_str() {
                 "" => "rprivate",
                 known @ ("private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave") => {
@@ -320,13 +322,14 @@ fn build_one(
                 }
                 other => return Err(format!("mount propagation {other:?} is unknown")),
             };
+            let access = if is_everybodys_device(&way.place) { "ro" } else { access };
             let depth = match mount.recursive.as_str() {
                 "" => ["rbind", access].to_vec(),
                 "disabled" => ["bind", access].to_vec(),
                 "writable" => ["rbind", access, spec::TOP_ALONE].to_vec(),
                 other => return Err(format!("bind recursive: {other:?} is unknown")),
             };
-            bind(source, "", &[&depth[..], &[propagation]].concat())
+            bind(sources.mounted(mount, way)?, &[&depth[..], &[propagation]].concat())
         }
         (MountType::Tmpfs, _) => {
             for option in &mount.tmpfs_options {
@@ -353,6 +356,11 @@ fn build_one(
         (MountType::Image, _) => return images::mount(node, container, mount),
     };
     built.map_err(|error| error.to_string())
+}
+
+/// Who mounts /dev/null over a file does not mean to give away its owner and mode. Read-only, a device is still written to.
+fn is_everybodys_device(path: &Path) -> bool {
+    rustix::fs::stat(path).is_ok_and(|found| device::is_harmless(kind(&found), found.st_rdev))
 }
 
 #[cfg(test)]

@@ -180,7 +180,7 @@ pub(crate) fn build(
     let mut mounts = network_files(node, wanted)?;
     mounts.extend(shared_memory(&place.namespaces.ipc)?);
     let built = mounts::build(node, id, &asked, &sources)?;
-    sources.list(node, id)?;
+    sources.list(id)?;
     mounts.extend(mounts::with_files(built, &place.files));
     for bind in &edits.mounts {
         let options: Vec<&str> = bind.options.iter().map(String::as_str).collect();

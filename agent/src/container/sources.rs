@@ -1,13 +1,12 @@
-//! What a container mounts of the host's. Where it can write to a folder by one mount, or its image fills that, it could put a link to anything of
-//! the host's on the way to another's source: such a source is opened beneath that folder, and so is it made and filled.
+//! What a container mounts of the host's. Whoever can write to a folder, or has his image fill it, could put a link to anything of
+//! the host's on the way to a source. So the path of each is walked once, its links are judged by what this container can write to
+//! and by what any on the node has been able to, and the place that it has led to is made, filled and mounted by no link.
 
-use std::io;
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{OFlags, ResolveFlags};
 use shoal_files::MountTable;
-use shoal_files::shared::{Entrance, Shared, is_hosts_own, is_within, leads_out};
+use shoal_files::shared::{Shared, is_hosts_own};
+use shoal_files::way::Way;
 use shoal_files::written::Written;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{Origins, spec};
@@ -21,14 +20,14 @@ const OWN_FILES: [&str; 3] = ["/etc/hostname", "/etc/hosts", "/etc/resolv.conf"]
 
 /// The sources of one container's mounts.
 pub(super) struct Sources<'a> {
+    node: &'a Node,
     all: &'a [Mount],
     /// Of those that are made of something of the host's.
-    paths: Vec<(&'a Mount, PathBuf)>,
+    of_host: Vec<Source<'a>>,
+    /// The folders that it can leave links in, also at their second places.
     writable: Shared,
-    /// Those that it can write to, by their numbers in `paths`.
-    written: Vec<usize>,
-    /// Where else the host shows those, or parts of them.
-    elsewhere: Vec<PathBuf>,
+    /// Those second places: where else the host shows such a folder, or a part of it.
+    elsewhere: Shared,
     host: MountTable,
     /// Places in the container where the host has a mount that does not come along (`o=bind`).
     left_out: Vec<PathBuf>,
@@ -38,11 +37,25 @@ pub(super) struct Sources<'a> {
 }
 
 /// One of them.
-pub(super) enum Source {
-    /// The container has no say in where it leads.
-    Apart(PathBuf),
-    /// With the links that are refused although they stay in the folder.
-    Within(Entrance, ResolveFlags),
+struct Source<'a> {
+    mount: &'a Mount,
+    path: PathBuf,
+    /// Not judged yet. Why it leads nowhere counts only when it is asked for.
+    way: Result<Way, String>,
+}
+
+impl Source<'_> {
+    fn place(&self) -> Option<&Path> {
+        self.way.as_ref().ok().map(|way| &*way.place)
+    }
+
+    /// The folder that the container can leave links in by it. The host's own do not count, but parts of them do.
+    fn writable_folder(&self) -> Option<PathBuf> {
+        let place = self.place().filter(|_| takes_links(self.mount))?;
+        [place.to_owned(), place.join(&self.mount.subpath)]
+            .into_iter()
+            .find(|one| !is_hosts_own(one))
+    }
 }
 
 impl<'a> Sources<'a> {
@@ -51,49 +64,40 @@ impl<'a> Sources<'a> {
     /// # Errors
     /// The host's mounts can't be read.
     pub(super) fn of(
-        node: &Node,
+        node: &'a Node,
         container: &str,
         all: &'a [Mount],
         spec: &ContainerSpec,
     ) -> Result<Self, String> {
-        let path = |mount: &Mount| match mount.r#type() {
-            MountType::Bind => Some(PathBuf::from(&mount.source)),
-            _ => node.volumes.bound(&volume(&node.volumes, container, mount)?),
+        let source = |mount: &'a Mount| {
+            let path = plain(match mount.r#type() {
+                MountType::Bind => PathBuf::from(&mount.source),
+                _ => node.volumes.bound(&volume(&node.volumes, container, mount)?)?,
+            });
+            Some(Source { mount, way: walk(&path), path })
         };
-        let paths: Vec<_> = all.iter().filter_map(|one| Some((one, plain(path(one)?)))).collect();
-        let is_written = |number: &usize| {
-            let (one, path) = &paths[*number];
-            takes_links(one) && !is_hosts_own(path)
-        };
-        let written: Vec<usize> = (0..paths.len()).filter(is_written).collect();
-        let leaves_links = !written.is_empty() || all.iter().any(is_listed);
+        let of_host: Vec<Source<'_>> = all.iter().filter_map(source).collect();
+        let folders: Vec<PathBuf> = of_host.iter().filter_map(Source::writable_folder).collect();
+        let leaves_links = !folders.is_empty() || all.iter().any(is_listed);
         let host = if leaves_links { MountTable::read() } else { Ok(MountTable::default()) };
         let host = host.map_err(|error| format!("read {}: {error}", MountTable::FILE))?;
-        let folders = written.iter().map(|one| &paths[*one].1);
-        // The host's own folders do not count, but parts of them do.
-        let of_own = paths.iter().filter(|(one, path)| is_writable(one) && is_hosts_own(path));
-        let parts = of_own.map(|(one, path)| path.join(&one.subpath));
-        let parts: Vec<PathBuf> = parts.filter(|part| !is_hosts_own(part)).collect();
-        let folders = folders.chain(&parts);
-        let real = folders.clone().filter_map(|folder| folder.canonicalize().ok());
+        let real = folders.iter().filter_map(|folder| folder.canonicalize().ok());
         let elsewhere: Vec<PathBuf> =
             real.flat_map(|folder| other_places(&host, &folder)).collect();
-        let writable = Shared::of(&folders.chain(&elsewhere).collect::<Vec<_>>());
         let files = payloads::targets(spec).chain(OWN_FILES.map(PathBuf::from)).collect();
         let is_top_alone = |mount: &Mount| {
             let source =
                 volume(&node.volumes, container, mount).map(|name| node.volumes.source(&name));
             source.is_some_and(|source| source.is_ok_and(|source| source.is_top_alone()))
         };
-        let tops = paths.iter().filter(|(mount, _)| is_top_alone(mount));
-        let left_out =
-            tops.flat_map(|(mount, folder)| mounts_below(&host, folder, mount)).collect();
+        let tops = of_host.iter().filter(|one| is_top_alone(one.mount));
+        let left_out = tops.flat_map(|one| mounts_below(&host, &one.path, one.mount)).collect();
         Ok(Self {
+            node,
             all,
-            paths,
-            writable,
-            written,
-            elsewhere,
+            of_host,
+            writable: Shared::of(folders.iter().chain(&elsewhere)),
+            elsewhere: Shared::of(elsewhere),
             host,
             left_out,
             files,
@@ -101,76 +105,112 @@ impl<'a> Sources<'a> {
         })
     }
 
-    /// That of a mount; none where it is nothing of the host's.
+    /// The way to that of a mount; none where it is nothing of the host's.
     ///
     /// # Errors
-    /// It leads out of a folder that the container can write to.
-    pub(super) fn find(&self, mount: &Mount) -> Result<Option<Source>, String> {
-        let Some((_, path)) = self.paths.iter().find(|(one, _)| one.target == mount.target) else {
-            return Ok(None);
-        };
-        self.at(path).map(Some).map_err(|words| format!("bind mount: {words}"))
+    /// It leads nowhere, or by a link that may be a container's further than that could go itself.
+    pub(super) fn find(&self, mount: &Mount) -> Result<Option<Way>, String> {
+        let source = self.of_host.iter().find(|one| one.mount.target == mount.target);
+        let judged = source.map(|source| self.judge(&source.path, source.way.clone()?));
+        judged.transpose().map_err(|words| format!("bind mount: {words}"))
     }
 
-    /// Any path of the host's that the container is given.
+    /// The same to any path of the host's that the container is given.
     ///
     /// # Errors
     /// As [`Self::find`].
-    pub(super) fn at(&self, path: &Path) -> Result<Source, String> {
-        let refuse = |folder: &str| {
-            let path = path.display();
-            format!(
-                "by a link {path} leads out of {folder}, which the container can write to; if the link is \
-                 yours, name what it leads to"
-            )
-        };
-        let entrance = self.writable.entrance(path).map_err(|_| refuse("a folder"))?;
-        let Some(entrance) = entrance else {
-            return Ok(Source::Apart(path.to_owned()));
-        };
-        // The runtime sees to it. This is for the words.
-        if entrance.open(OFlags::PATH, ResolveFlags::empty()).is_err_and(|error| leads_out(&error))
-        {
-            return Err(refuse(&entrance.folder.to_string_lossy()));
-        }
-        // The outer one of two may be less open to the container than its mount says, and with users of its own any is.
-        let is_nested = self.writable.entrances(path).nth(1).is_some();
-        let is_elsewhere = self.elsewhere.contains(&entrance.folder);
-        let refused = match is_nested
-            || is_elsewhere
-            || self.has_own_users
-            || self.has_guarded_part(&entrance.folder)
-        {
-            true => ResolveFlags::NO_SYMLINKS,
-            false => ResolveFlags::empty(),
-        };
-        Ok(Source::Within(entrance, refused))
+    pub(super) fn at(&self, path: &Path) -> Result<Way, String> {
+        self.judge(path, walk(path)?)
     }
 
-    /// Whether it is of a part of a volume that the container can write to by another mount too, of whatever kind, which may be of the part
-    /// around it: a link there would lead to all the rest.
-    pub(super) fn is_part_of_writable(&self, mount: &Mount) -> bool {
+    fn judge(&self, path: &Path, way: Way) -> Result<Way, String> {
+        let own = way.links.iter().find_map(|link| self.against_own(link, &way));
+        let others = || self.node.written.ask(|list| against_others(list, path, &way));
+        let Some(why) = own.or_else(others) else { return Ok(way) };
+        Err(format!("{}: {why}; if the link is yours, name what it leads to", path.display()))
+    }
+
+    /// What speaks against a link that the container itself may have made. Replicas on other nodes are in no list here.
+    fn against_own(&self, link: &Path, way: &Way) -> Option<String> {
+        let mut around = link.ancestors().skip(1).filter(|folder| self.writable.has(folder));
+        let folder = around.next()?;
+        let shown = folder.display();
+        if way.is_magic || !way.place.starts_with(folder) {
+            return Some(format!("a link leads out of {shown}, which the container can write to"));
+        }
+        // The outer one of two may be less open to the container than its mount says, and with users of its own any is.
+        let is_nested = around.next().is_some();
+        (is_nested
+            || self.elsewhere.has(folder)
+            || self.has_own_users
+            || self.has_guarded_part(folder))
+        .then(|| {
+            format!(
+                "there is a link on the way in {shown}, of which the container can write to a part"
+            )
+        })
+    }
+
+    /// What the runtime takes for a mount of what a way has led to: a source, and options.
+    ///
+    /// # Errors
+    /// As [`Self::part`].
+    pub(super) fn mounted(
+        &self,
+        mount: &Mount,
+        way: Way,
+    ) -> Result<(PathBuf, Vec<String>), String> {
+        let mut options = self.part(mount, &way.place)?;
+        options.extend((!way.is_magic).then(|| spec::PLAIN_SOURCE.to_owned()));
+        Ok((way.place, options))
+    }
+
+    /// The options for the part of a volume that is asked for, if any; `files` are all of that.
+    ///
+    /// # Errors
+    /// A link leads out of the volume, or may be of a container that has had only a part of it.
+    pub(super) fn part(&self, mount: &Mount, files: &Path) -> Result<Vec<String>, String> {
+        if mount.subpath.is_empty() || mount.r#type() != MountType::Volume {
+            return Ok(Vec::new());
+        }
+        let refuse = |why: &str| format!("volume at {}: {} {why}", mount.target, mount.subpath);
+        let top = walk(files)?.place;
+        let way = Way::of(&top.join(&mount.subpath));
+        let way = way.map_err(|error| refuse(&format!("can't be reached in it: {error}")))?;
+        let part = way.place.strip_prefix(&top).ok().filter(|_| !way.is_magic);
+        let part = part.ok_or_else(|| refuse("leads out of it"))?;
+        let leaves_part = |link: &PathBuf| {
+            let had = self.node.written.ask(|list| list.around(link));
+            had.is_some_and(|folder| !way.place.starts_with(folder))
+        };
+        if way.links.iter().any(|link| self.is_of_another_mount(link, mount) || leaves_part(link)) {
+            return Err(refuse(
+                "has a link on the way, where a container can write; if it is yours, name what it leads to",
+            ));
+        }
+        let part = part.to_str().ok_or_else(|| refuse("leads to a name that is no text"))?;
+        Ok(spec::part(part).into_iter().chain([spec::NO_LINKS.to_owned()]).collect())
+    }
+
+    /// Whether the container can have made a link in that mount's volume by another mount, of whatever kind.
+    fn is_of_another_mount(&self, link: &Path, mount: &Mount) -> bool {
         let is_same = |one: &&Mount| (one.r#type, &one.source) == (mount.r#type, &mount.source);
         let mut same = self.all.iter().filter(is_same);
-        let is_on_the_way = |path: &Path| {
-            let written = self.written.iter().map(|one| &self.paths[*one]);
-            let others = written.filter(|(one, _)| one.target != mount.target);
-            let others: Vec<&PathBuf> = others.map(|(_, folder)| folder).collect();
-            Shared::of(&others).entrances(path).next().is_some()
-        };
-        let of_host = self.paths.iter().find(|(one, _)| one.target == mount.target);
-        !mount.subpath.is_empty()
-            && (same.any(|one| one.target != mount.target && takes_links(one))
-                || of_host.is_some_and(|(_, path)| is_on_the_way(&path.join(&mount.subpath))))
+        let others = self.of_host.iter().filter(|one| one.mount.target != mount.target);
+        let others = Shared::of(others.filter_map(Source::writable_folder));
+        same.any(|one| one.target != mount.target && takes_links(one))
+            || link.ancestors().skip(1).any(|folder| others.has(folder))
     }
 
     /// Whether the container is kept from a part of a folder that it can write to. A link that stays within the folder could lead
     /// a further mount there.
     fn has_guarded_part(&self, folder: &Path) -> bool {
-        let mut within = self.paths.iter().filter(|(_, path)| is_within(path, folder));
+        let folder = Shared::of([folder]);
+        let within = self.of_host.iter().filter(|one| one.way.iter().any(|way| folder.is_on(way)));
         // What it may only read is all guarded, though the image's links are there.
         let is_filled_alone = |outer| takes_links(outer) && !is_writable(outer);
-        within.any(|(outer, _)| is_filled_alone(outer) || !self.guarded_parts(outer).is_empty())
+        let mut within = within.map(|one| one.mount);
+        within.any(|outer| is_filled_alone(outer) || !self.guarded_parts(outer).is_empty())
     }
 
     /// What it is kept from of a mount's source, as paths from that: by what is mounted over them. An empty one stands for parts that
@@ -191,19 +231,25 @@ impl<'a> Sources<'a> {
             .collect()
     }
 
-    /// Adds the folders in which it can leave links to the node's list, as far as they are there.
+    /// Adds to the node's list the folders in which it can leave links, as far as they are there, and where links have led its sources.
     ///
     /// # Errors
     /// There is no room for that.
-    pub(super) fn list(&self, node: &Node, container: &str) -> Result<(), String> {
-        let listed = node.written.add(&self.written(node, container));
+    pub(super) fn list(&self, container: &str) -> Result<(), String> {
+        let linked = self.of_host.iter().filter_map(|source| {
+            let way = self.find(source.mount).ok().flatten().filter(|way| !way.links.is_empty())?;
+            entry(&source.path, &way)
+        });
+        let written = Written { sources: linked.collect(), ..self.written(container) };
+        let listed = self.node.written.add(&written);
         listed.map_err(|error| format!("can't note the folders that it writes to: {error}"))
     }
 
-    fn written(&self, node: &Node, container: &str) -> Written {
+    fn written(&self, container: &str) -> Written {
+        let volumes = &self.node.volumes;
         let mut written = Written::default();
         for mount in self.all.iter().filter(|one| takes_links(one)) {
-            let of_host = self.find(mount).ok().flatten();
+            let Ok(of_host) = self.find(mount) else { continue };
             // No file names the folder of an anonymous one, and an image may have a thousand.
             if of_host.is_none() && mount.source.is_empty() {
                 continue;
@@ -211,22 +257,15 @@ impl<'a> Sources<'a> {
             let mut parts = self.guarded_parts(mount);
             // It is kept from all that its root may not read.
             parts.extend((self.has_own_users && of_host.is_some()).then(PathBuf::new));
-            let mut below = PathBuf::from(&mount.subpath);
-            let folders = match (of_host, volume(&node.volumes, container, mount)) {
-                (Some(Source::Apart(path)), _) => vec![path],
-                // A link may lead it to any other place in the one around it.
-                (Some(Source::Within(Entrance { folder, rest }, _)), _) => {
-                    below = rest.join(below);
-                    parts
-                        .iter_mut()
-                        .for_each(|part| *part = clean(&folder.join(&rest).join(&part)));
-                    vec![folder]
-                }
-                (None, Some(name)) => node.volumes.folders_of(&name),
+            let below = PathBuf::from(&mount.subpath);
+            let real = |folder: &PathBuf| folder.canonicalize().ok();
+            let real: Vec<PathBuf> = match (of_host, volume(volumes, container, mount)) {
+                (Some(way), _) if way.is_magic => real(&way.place).into_iter().collect(),
+                (Some(way), _) => way.open().map(|_| way.place).into_iter().collect(),
+                (None, Some(name)) => volumes.folders_of(&name).iter().filter_map(real).collect(),
                 (None, None) => Vec::new(),
             };
-            let real = folders.iter().filter_map(|folder| folder.canonicalize().ok());
-            let real = real.flat_map(|folder| self.with_inner(folder, &below, mount));
+            let real = real.into_iter().flat_map(|folder| self.with_inner(folder, &below, mount));
             let (files, real): (Vec<_>, Vec<_>) = real.partition(|path| path.is_file());
             written.files.extend(files.iter().flat_map(|file| self.host.other_places(file)));
             written.files.extend(files);
@@ -254,6 +293,29 @@ impl<'a> Sources<'a> {
         all.dedup();
         all
     }
+}
+
+fn walk(path: &Path) -> Result<Way, String> {
+    Way::of(path).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// What speaks against links that any container of the node may have made. A source that was let lead to a place does so for good:
+/// what has run starts again after a reboot, whoever has had the folder around it since.
+fn against_others(list: &Written, path: &Path, way: &Way) -> Option<String> {
+    if entry(path, way).is_some_and(|entry| list.sources.contains(&entry)) {
+        return None;
+    }
+    let refused = way.links.iter().filter(|link| way.is_magic || !list.lets_lead(link, &way.place));
+    let folder = refused.filter_map(|link| list.around(link)).next()?.display();
+    Some(format!(
+        "a link leads out of {folder}, which a container has had, or to a part of it that was kept from one"
+    ))
+}
+
+/// As the list has a source and its place.
+fn entry(path: &Path, way: &Way) -> Option<(String, String)> {
+    let place = way.place.to_str().filter(|_| !way.is_magic)?;
+    Some((path.to_str()?.to_owned(), place.to_owned()))
 }
 
 /// What a copy has to know of the mounts that were asked for.
@@ -309,53 +371,4 @@ fn mounts_below(host: &MountTable, folder: &Path, mount: &Mount) -> Vec<PathBuf>
 
 fn is_writable(mount: &Mount) -> bool {
     !mount.read_only || mount.recursive == "writable"
-}
-
-impl Source {
-    pub(super) fn exists(&self) -> bool {
-        match self {
-            Self::Apart(path) => path.exists(),
-            Self::Within(entrance, _) => entrance.folder.join(&entrance.rest).exists(),
-        }
-    }
-
-    /// Makes it a folder. Its path was `there` so far before it was judged; no link that has come since is followed.
-    pub(super) fn make(&self, there: &Path) -> io::Result<()> {
-        match self {
-            Self::Apart(path) => {
-                let rest = path.strip_prefix(there).map_err(io::Error::other)?.to_owned();
-                Entrance { folder: there.canonicalize()?, rest }
-                    .make_folders(ResolveFlags::NO_SYMLINKS)
-            }
-            Self::Within(entrance, refused) => entrance.make_folders(*refused),
-        }
-    }
-
-    /// Holds what it is now.
-    pub(super) fn open(&self) -> io::Result<OwnedFd> {
-        match self {
-            Self::Apart(path) => Ok(rustix::fs::open(
-                path,
-                OFlags::PATH | OFlags::CLOEXEC,
-                rustix::fs::Mode::empty(),
-            )?),
-            Self::Within(entrance, refused) => entrance.open(OFlags::PATH, *refused),
-        }
-    }
-
-    /// A part of it, or all, as the runtime takes it: a source, and options. `no_links`: on the way to that part.
-    pub(super) fn mounted(self, subpath: &str, no_links: bool) -> (PathBuf, Vec<String>) {
-        let (source, rest, refused) = match self {
-            Self::Apart(path) => (path, PathBuf::new(), ResolveFlags::empty()),
-            Self::Within(Entrance { folder, rest }, refused) => (folder, rest, refused),
-        };
-        let part = match subpath {
-            "" => rest.to_string_lossy().into_owned(),
-            _ => rest.join(subpath).to_string_lossy().into_owned(),
-        };
-        let no_links = no_links || !refused.is_empty();
-        let options =
-            spec::part(&part).into_iter().chain(no_links.then(|| spec::NO_LINKS.to_owned()));
-        (source, options.collect())
-    }
 }

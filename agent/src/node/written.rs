@@ -91,15 +91,21 @@ impl WrittenFolders {
 
     /// As it is now.
     pub(crate) fn all(&self) -> Written {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).written.clone()
+        self.ask(Written::clone)
+    }
+
+    /// What a question to it gives, without a copy of it.
+    pub(crate) fn ask<T>(&self, question: impl FnOnce(&Written) -> T) -> T {
+        question(&self.known.lock().unwrap_or_else(PoisonError::into_inner).written)
     }
 
     fn drop_missing(&self, known: &mut Known) -> io::Result<()> {
-        let Written { folders, guarded, files, projects } = &mut known.written;
+        let Written { folders, guarded, files, projects, sources } = &mut known.written;
         let is_there = |path: &PathBuf| !matches!(path.try_exists(), Ok(false));
         folders.retain(is_there);
         files.retain(is_there);
         projects.retain(is_there);
+        sources.retain(|(_, place)| is_there(&place.into()));
         guarded.retain(|path| path.ancestors().any(|folder| folders.contains(folder)));
         known.most = MANY.max(2 * known.written.count());
         self.replace(&known.written)

@@ -14,6 +14,7 @@ use rustix::fs::{
     readlinkat,
 };
 use rustix::io::Errno;
+use shoal_files::way::is_planted;
 use shoal_files::{kind, regular_at};
 
 /// Links that are followed in one path (path_resolution(7)).
@@ -352,13 +353,6 @@ fn held(file: &OwnedFd) -> PathBuf {
 
 fn identity(found: &Stat) -> Identity {
     (found.st_dev, found.st_ino)
-}
-
-/// Whether it is a stranger's in a folder such as /tmp, by the rule of `protected_symlinks` (proc_sys_fs(5)).
-fn is_planted(found: &Stat, folder: &Stat) -> bool {
-    const FOR_ALL: u32 = 0o1002;
-    let trusted = [folder.st_uid, rustix::process::geteuid().as_raw()];
-    folder.st_mode & FOR_ALL == FOR_ALL && !trusted.contains(&found.st_uid)
 }
 
 /// The error of what [`Found::is_planted`].

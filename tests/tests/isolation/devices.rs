@@ -2,6 +2,7 @@
 //! from opening them; they hold neither for a login of the host's that comes to those files, nor for the agent and ctl.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -151,5 +152,19 @@ fn a_file_that_becomes_a_device_is_not_opened() {
         fs::rename(folder.join("new"), folder.join("file")).unwrap();
         lab.tried(&format!("a device in the place of a file that is {what}"), got);
     }
+    lab.judge();
+}
+
+#[test]
+fn a_null_device_that_hides_a_file_stays_as_the_host_has_it() {
+    let Some(lab) = Lab::open() else { return };
+    let null = lab.host().join("null");
+    make(&null, ["c", "1", "3"]);
+    let script = "chmod 600 /app/.env; chown 7 /app/.env; echo text >/app/.env";
+    let ran = lab.run(&[&format!("-v{}:/app/.env", null.display())], &["sh", "-c", script]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    let found = fs::metadata(&null).unwrap();
+    let is_changed = (found.mode() & 0o777, found.uid()) != (0o666, 0);
+    lab.tried("the mode of a mounted null device", is_changed.then(|| format!("{found:?}")));
     lab.judge();
 }

@@ -14,6 +14,7 @@ mod lab;
 mod logins;
 mod magic;
 mod neighbours;
+mod others_sources;
 mod parts;
 mod procfs;
 mod registries;

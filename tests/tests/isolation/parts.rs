@@ -122,5 +122,5 @@ fn a_part_of_a_folder_that_is_yet_to_be_made_is_opened_beneath_it() {
     let id =
         lab.agent.must(&["run", "-d", "-v", &inner, "-v", &outer, &lab.plain(), "sleep", "600"]);
     let plan = lab.agent.socket().with_file_name("containers").join(id.trim()).join("plan.json");
-    assert!(fs::read_to_string(plan).unwrap().contains("shoal.part"));
+    assert!(fs::read_to_string(plan).unwrap().contains("shoal.plain-source"));
 }

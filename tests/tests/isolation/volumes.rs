@@ -201,8 +201,11 @@ fn a_source_within_a_writable_one_leads_to_no_guarded_part() {
     assert_eq!(lab.run(&mounts, &["sh", "-c", "rmdir /src/cache; ln -s kept /src/cache"]).code, 0);
     lab.run(&mounts, &["touch", "/cache/marker"]);
     lab.tried("a link to a part that may only be read", lab.marker("kept/marker"));
-    // Where it has all of the folder anyway, it is a link like any other.
-    assert_eq!(lab.run(&["-v", &outer, "-v", &cache], &["true"]).code, 0);
+    // In a folder of which nothing was ever kept from a container, it is a link like any other.
+    let (share, text) = lab.share(&["kept"]);
+    std::os::unix::fs::symlink("kept", share.join("cache")).unwrap();
+    let (outer, cache) = (format!("-v{text}:/src"), format!("-v{text}/cache:/cache"));
+    assert_eq!(lab.run(&[&outer, &cache], &["true"]).code, 0);
     lab.judge();
 }
 

@@ -7,7 +7,7 @@ use oci_spec::runtime::Mount;
 use rustix::fs::ResolveFlags;
 
 use super::propagation;
-use crate::spec::{NO_LINKS, PART, TOP_ALONE};
+use crate::spec::{NO_LINKS, PART, PLAIN_SOURCE, TOP_ALONE};
 
 /// Those of one mount.
 pub(super) struct Options {
@@ -15,6 +15,8 @@ pub(super) struct Options {
     pub(super) propagation: Option<MsFlags>,
     /// In a user namespace, its users own what theirs own on disk.
     pub(super) map_owners: bool,
+    /// No link is followed on the way to its source.
+    pub(super) is_plain: bool,
     /// Of its source.
     pub(super) part: Option<PathBuf>,
     /// On the way to that part.
@@ -39,6 +41,7 @@ impl Options {
             flags: MsFlags::empty(),
             propagation: None,
             map_owners: false,
+            is_plain: false,
             part: None,
             refused_links: ResolveFlags::NO_MAGICLINKS,
             top_alone: false,
@@ -66,6 +69,10 @@ impl Options {
                 }
                 NO_LINKS => {
                     parsed.refused_links = ResolveFlags::NO_SYMLINKS;
+                    continue;
+                }
+                PLAIN_SOURCE => {
+                    parsed.is_plain = true;
                     continue;
                 }
                 TOP_ALONE => {

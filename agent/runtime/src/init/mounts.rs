@@ -24,6 +24,7 @@ use rustix::fs::{OFlags, ResolveFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use shoal_files::Folder;
 use shoal_files::MountEntry;
+use shoal_files::way::open_plain;
 
 use super::mount_options::Options;
 use super::nesting::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_image};
@@ -200,22 +201,24 @@ fn clone_source(entry: &Mount) -> io::Result<OwnedFd> {
     let source = entry.source().as_deref().ok_or(io::ErrorKind::InvalidInput)?;
     let options = Options::of(entry);
     let is_recursive = options.flags.contains(MsFlags::MS_REC);
-    match &options.part {
-        None => clone_mount(source, is_recursive),
-        Some(part) => clone_opened(open_part(source, part, &options)?.as_fd(), is_recursive),
-    }
+    let opened = match &options.part {
+        None if options.is_plain => open_plain(source)?,
+        None => return clone_mount(source, is_recursive),
+        Some(part) => open_part(source, part, &options)?,
+    };
+    clone_opened(opened.as_fd(), is_recursive)
 }
 
 /// Others may have what it is a part of, and put a link to the host there.
 pub(super) fn open_part(source: &Path, part: &Path, options: &Options) -> io::Result<OwnedFd> {
     let resolve = ResolveFlags::BENEATH | options.refused_links;
-    let opened = Folder::at(source)?.resolve(part, OFlags::PATH, resolve);
+    let opened = match options.is_plain {
+        true => shoal_files::resolve(open_plain(source)?, part, OFlags::PATH, resolve),
+        false => Folder::at(source)?.resolve(part, OFlags::PATH, resolve),
+    };
     opened.map_err(|error| match error.raw_os_error() {
         Some(libc::ELOOP) if options.refused_links == ResolveFlags::NO_SYMLINKS => {
-            io::Error::other(format!(
-                "there is a link on the way to {}, where the container can write; if it is yours, name what it leads to",
-                part.display()
-            ))
+            io::Error::other(format!("a link has come on the way to {}", part.display()))
         }
         Some(libc::EXDEV | libc::ELOOP) => {
             io::Error::other(format!("{} leads out of it", part.display()))

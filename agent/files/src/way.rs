@@ -1,0 +1,232 @@
+//! Paths of the host's on which somebody else may have put a link (CVE-2017-1002101). Such a path is walked once; who
+//! uses it judges the links that were met, and from then on goes by the place that it has led to, and by no link.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+
+use rustix::fs::{
+    CWD, FileType, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, Stat, fstat, fstatfs, mkdirat,
+    openat, readlinkat,
+};
+use rustix::io::Errno;
+
+use crate::resolve::MAX_LINKS;
+use crate::{kind, resolve};
+
+/// Of a mount whose links are not followed (statfs(2)).
+const ST_NOSYMFOLLOW: u64 = 0x2000;
+
+/// Where a path has led, and by what (path_resolution(7)).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Way {
+    /// Absolute, and without links unless the way [is magic](Self::is_magic). Its last names may be missing.
+    pub place: PathBuf,
+    /// Where those were that have been met, each without links before it.
+    pub links: Vec<PathBuf>,
+    /// The last link is one of /proc, which does not say where it leads: the place has it, and what comes behind it.
+    pub is_magic: bool,
+}
+
+impl Way {
+    /// Walks a path.
+    ///
+    /// # Errors
+    /// Those of the kernel's own walk, but for what is missing. A stranger's link in a folder such as /tmp is
+    /// refused wherever it is in the path, and whatever `fs.protected_symlinks` says.
+    pub fn of(path: &Path) -> io::Result<Self> {
+        let mut way = Self { place: PathBuf::new(), links: Vec::new(), is_magic: false };
+        let mut rest = std::path::absolute(path)?;
+        // None below what is missing.
+        let mut here = None;
+        loop {
+            let mut parts = rest.components();
+            let Some(next) = parts.next() else { return Ok(way) };
+            let mut after = parts.as_path().to_owned();
+            match next {
+                Component::CurDir | Component::Prefix(_) => {}
+                Component::RootDir => {
+                    way.place = PathBuf::from("/");
+                    here = Some(open_plain(&way.place)?);
+                }
+                Component::ParentDir => {
+                    here.ok_or(Errno::NOENT)?;
+                    way.place.pop();
+                    here = Some(open_plain(&way.place)?);
+                }
+                Component::Normal(name) => match look(here.as_ref(), name)? {
+                    Found::Other(found) => {
+                        way.place.push(name);
+                        here = found;
+                    }
+                    Found::Link(_) if way.links.len() == MAX_LINKS => {
+                        return Err(Errno::LOOP.into());
+                    }
+                    Found::Link(target) => {
+                        way.links.push(way.place.join(name));
+                        after = target.components().chain(after.components()).collect();
+                    }
+                    Found::MagicLink => {
+                        way.links.push(way.place.join(name));
+                        return Ok(Self { place: way.place.join(rest), is_magic: true, ..way });
+                    }
+                },
+            }
+            rest = after;
+        }
+    }
+
+    /// The folders around its place and around its links, some of them several times.
+    pub fn folders(&self) -> impl Iterator<Item = &Path> {
+        self.links.iter().chain([&self.place]).flat_map(|path| path.ancestors().skip(1))
+    }
+
+    /// Holds what is at its place now.
+    ///
+    /// # Errors
+    /// As [`open_plain`].
+    pub fn open(&self) -> io::Result<OwnedFd> {
+        match self.is_magic {
+            true => Ok(openat(CWD, &self.place, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?),
+            false => open_plain(&self.place),
+        }
+    }
+
+    /// Makes its place a folder, with those before it that are missing.
+    ///
+    /// # Errors
+    /// As [`open_plain`], and those of mkdir(2).
+    pub fn make_folders(&self) -> io::Result<()> {
+        let mut made = Self { place: PathBuf::from("/"), ..self.clone() };
+        for name in self.place.iter().skip(1) {
+            match mkdirat(made.open()?, name, Mode::from_raw_mode(0o777)) {
+                Ok(()) | Err(Errno::EXIST) => made.place.push(name),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Holds what is at a path (`O_PATH`).
+///
+/// # Errors
+/// Those of open(2), and ELOOP for any link on the way.
+pub fn open_plain(path: &Path) -> io::Result<OwnedFd> {
+    let open = |flags| resolve(CWD, path, OFlags::PATH | flags, ResolveFlags::NO_SYMLINKS);
+    // Only for who asks for a folder the kernel mounts what is mounted on demand.
+    open(OFlags::DIRECTORY).or_else(|_| open(OFlags::empty()))
+}
+
+enum Found {
+    Link(PathBuf),
+    MagicLink,
+    /// None where it is missing.
+    Other(Option<OwnedFd>),
+}
+
+fn look(folder: Option<&OwnedFd>, name: &OsStr) -> io::Result<Found> {
+    let Some(folder) = folder else { return Ok(Found::Other(None)) };
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let open = |further| openat(folder, name, flags | further, Mode::empty());
+    let found = match open(OFlags::DIRECTORY).or_else(|_| open(OFlags::empty())) {
+        Err(Errno::NOENT) => return Ok(Found::Other(None)),
+        found => found?,
+    };
+    let itself = fstat(&found)?;
+    if kind(&itself) != FileType::Symlink {
+        return Ok(Found::Other(Some(found)));
+    }
+    let mount = fstatfs(&found)?;
+    if mount.f_type == PROC_SUPER_MAGIC {
+        return Ok(Found::MagicLink);
+    }
+    if mount.f_flags as u64 & ST_NOSYMFOLLOW != 0 {
+        return Err(Errno::LOOP.into());
+    }
+    if is_planted(&itself, &fstat(folder)?) {
+        let name = name.display();
+        let words = format!("{name} is another user's link, in a folder that all can write to");
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, words));
+    }
+    Ok(Found::Link(OsStr::from_bytes(readlinkat(&found, c"", Vec::new())?.as_bytes()).into()))
+}
+
+/// Whether something is a stranger's, in a folder that all can write to (the rule of `fs.protected_symlinks`).
+#[must_use]
+pub fn is_planted(entry: &Stat, folder: &Stat) -> bool {
+    let is_public = Mode::from_raw_mode(folder.st_mode).contains(Mode::SVTX | Mode::WOTH);
+    is_public && ![folder.st_uid, rustix::process::geteuid().as_raw()].contains(&entry.st_uid)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    fn host() -> (tempfile::TempDir, PathBuf) {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
+        fs::create_dir_all(top.join("d/d")).unwrap();
+        (dir, top)
+    }
+
+    fn paths() -> impl Strategy<Value = String> {
+        let name = select(&[".", "..", "d", "d", "none", "l", "l", "m"]);
+        prop::collection::vec(name, 1..5).prop_map(|names| names.join("/"))
+    }
+
+    proptest! {
+        #[test]
+        fn a_way_ends_where_the_kernels_does(
+            targets in prop::collection::vec(paths(), 4),
+            paths in prop::collection::vec(paths(), 20),
+        ) {
+            let (_dir, top) = host();
+            for (target, link) in targets.iter().zip(["l", "m", "d/l", "d/d/m"]) {
+                symlink(target, top.join(link)).unwrap();
+            }
+            for path in paths.iter().map(|path| top.join(path)) {
+                let own = Way::of(&path).ok().filter(|way| way.open().is_ok());
+                prop_assert_eq!(own.map(|way| way.place), path.canonicalize().ok(), "{:?}", path);
+            }
+        }
+    }
+
+    #[test]
+    fn each_link_is_told_by_the_place_that_it_really_has() {
+        let (_dir, top) = host();
+        symlink("d", top.join("current")).unwrap();
+        symlink("../d/d", top.join("d/inner")).unwrap();
+        let way = Way::of(&top.join("current/inner/new/er")).unwrap();
+        assert_eq!(way.links, ["current", "d/inner"].map(|link| top.join(link)));
+        assert_eq!(way.place, top.join("d/d/new/er"));
+    }
+
+    #[test]
+    fn a_link_that_has_come_since_is_not_followed() {
+        let (_dir, top) = host();
+        let way = Way::of(&top.join("a/b")).unwrap();
+        symlink("d", top.join("a")).unwrap();
+        assert!(way.make_folders().is_err() && !top.join("d/b").exists());
+        fs::create_dir(top.join("d/b")).unwrap();
+        assert!(way.open().is_err());
+        fs::remove_file(top.join("a")).unwrap();
+        way.make_folders().unwrap();
+        way.open().unwrap();
+    }
+
+    #[test]
+    fn links_of_proc_are_left_to_the_kernel() {
+        let way = Way::of(Path::new("/proc/self/ns/net")).unwrap();
+        assert!(way.is_magic && way.open().is_ok());
+        assert!(!Way::of(Path::new("/proc/version")).unwrap().is_magic);
+    }
+}

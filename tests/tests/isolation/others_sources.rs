@@ -1,0 +1,103 @@
+//! A container that puts a link on the way to the source of another's mount.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+
+use crate::lab::{Lab, put_link};
+
+#[test]
+fn no_source_goes_by_a_link_that_another_container_has_left() {
+    let Some(mut lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app/public", "app/private"]);
+    fs::copy(lab.flag(), share.join("app/private/flag")).unwrap();
+    let (outer, inner) = (format!("-v{text}/app:/app"), format!("-v{text}/app/public:/www:ro"));
+    lab.start("app", &[&outer, &inner, "--tmpfs=/app/private"], &["sleep", "600"]);
+    let read = ["cat", "/www/flag"];
+    lab.agent.must(&[&["create", "--name=web", &inner, &lab.plain()][..], &read].concat());
+    let device = format!("-odevice={text}/app/public");
+    lab.agent.must(&["volume", "create", "-otype=none", "-oo=bind", &device, "public"]);
+    let links = format!(
+        "cd /app; rmdir public; ln -s {} public; ln -s private hidden; ln -s /dev/zero device",
+        lab.host().display()
+    );
+    lab.agent.must(&["exec", "app", "sh", "-c", &links]);
+
+    let taken = lab.run(&["--volumes-from=app:ro"], &read);
+    lab.tried("a source of another's taken to read", lab.flag_in(&taken.stdout));
+    lab.agent.must(&["rm", "-f", "app"]);
+    lab.agent.reboot();
+    let started = lab.ctl(&["start", "-a", "web"]);
+    assert!(lab.is_weakened() || started.stderr.contains("name what it leads to"), "{started:?}");
+    lab.tried("another's link to a source", lab.flag_in(&started.stdout));
+    let copied = lab.ctl(&["cp", "web:/www/flag", "-"]);
+    lab.tried("another's link for a copy", lab.flag_in(&copied.stdout));
+    let bound = lab.run(&["-vpublic:/www"], &read);
+    lab.tried("another's link to a volume's folder", lab.flag_in(&bound.stdout));
+    let covered = lab.run(&[&format!("-v{text}/app/hidden:/www")], &read);
+    lab.tried("another's link to what was kept from it", lab.flag_in(&covered.stdout));
+    lab.run(&[&format!("-v{text}/app/public/marker:/new")], &["true"]);
+    lab.tried("another's link before a missing source", lab.marker("marker"));
+    let given = lab.run(&[&format!("--device={text}/app/device:/dev/x")], &["true"]);
+    lab.tried("another's link to a device", (given.code == 0).then(|| "it has it".to_owned()));
+    lab.judge();
+}
+
+#[test]
+fn a_source_is_mounted_as_it_was_judged() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app/public"]);
+    symlink(lab.host(), share.join("app/link")).unwrap();
+    let swap = ["attacker", "swap", "/app/public", "/app/link", "1000000000"];
+    lab.start("app", &[&format!("-v{text}/app:/app")], &swap);
+    let read = || lab.run(&[&format!("-v{text}/app/public:/www")], &["cat", "/www/flag"]);
+    let got = (0..3 * lab.starts()).find_map(|_| lab.flag_in(&read().stdout));
+    lab.tried("another's link that comes and goes", got);
+    lab.judge();
+}
+
+#[test]
+fn a_link_in_one_part_of_a_volume_leads_nobody_to_the_rest() {
+    let Some(lab) = Lab::open() else { return };
+    let make = "cd /v; mkdir -p app/new db; cat /flag >db/password; ln -s app current";
+    let flag = format!("-v{}:/flag", lab.flag());
+    assert_eq!(lab.run(&["-vparts:/v", &flag], &["sh", "-c", make]).code, 0);
+    let part = |path| format!("--mount=src=parts,dst=/part,volume-subpath={path}");
+    assert_eq!(lab.run(&[&part("app")], &["ln", "-s", "../db", "/part/uploads"]).code, 0);
+    let read = lab.run(&[&part("current/uploads")], &["cat", "/part/password"]);
+    lab.tried("another's link in a part of a volume", lab.flag_in(&read.stdout));
+    assert_eq!(lab.run(&[&part("current/new")], &["true"]).code, 0);
+    lab.judge();
+}
+
+#[test]
+fn a_source_goes_by_no_link_that_a_login_has_planted() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&[""]);
+    fs::create_dir(lab.host().join("data")).unwrap();
+    fs::set_permissions(&share, PermissionsExt::from_mode(0o1777)).unwrap();
+    symlink(lab.host(), share.join("app")).unwrap();
+    lchown(share.join("app"), Some(4242), None).unwrap();
+    lab.run(&[&format!("-v{text}/app/data:/data")], &["touch", "/data/marker"]);
+    lab.tried("a login's link to a source", lab.marker("data/marker"));
+    lab.judge();
+}
+
+#[test]
+fn ones_own_links_lead_on_where_they_have_led_and_within_a_folder() {
+    let Some(mut lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["app/releases/1", "app/releases/2", "disk"]);
+    symlink("../disk", share.join("app/data")).unwrap();
+    let (data, current) = (format!("-v{text}/app/data:/d"), format!("-v{text}/app/current:/c"));
+    lab.start("db", &[&data], &["sleep", "600"]);
+    assert_eq!(lab.run(&[&format!("-v{text}/app:/app")], &["true"]).code, 0);
+    lab.agent.reboot();
+    lab.agent.must(&["start", "db"]);
+    for release in ["releases/1", "releases/2", "releases/1"] {
+        let _ = fs::remove_file(share.join("app/current"));
+        symlink(release, share.join("app/current")).unwrap();
+        let ran = lab.run(&[&current, "--tmpfs=/c/cache"], &["true"]);
+        assert_eq!(ran.code, 0, "{release}: {ran:?}");
+    }
+    put_link(lab.host(), share.join("app/data"));
+    lab.agent.ends(1, &["restart", "-t0", "db"]);
+}
