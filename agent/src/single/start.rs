@@ -133,6 +133,8 @@ impl Singles {
         run: Option<&Run>,
     ) -> Result<Option<Console>, Failure> {
         let started = self.try_start(single, attach).await;
+        // Whatever step the kill has broken.
+        let started = started.map_err(|failure| if is_killed(single) { killed() } else { failure });
         if let Err(failure) = &started {
             self.release(single).await;
             self.change_with_state(single, |record| {
@@ -202,8 +204,11 @@ impl Singles {
         let attached = async {
             // A full disk must not keep out the container that comes to make room.
             self.keep_for_good(single).await;
+            if is_killed(single) {
+                return Err(StartError::Setup(killed().message));
+            }
             match attach {
-                Some(input) => node.runtime.attach_awaited(&single.id, input).await.map(Some),
+                Some(input) => Ok(Some(node.runtime.attach_awaited(&single.id, input).await?)),
                 None => Ok(None),
             }
         };
@@ -236,6 +241,11 @@ impl Singles {
             _ if state.status() == Restarting => {
                 return self.change(single, |record| record.restarting = false);
             }
+            // It was killed on its way up.
+            _ if record.stopped_by_user => {
+                self.release(single).await;
+                return self.change(single, |record| record.restarting = false);
+            }
             _ => return,
         };
         self.change_with_state(single, |record| begin_run(record, pid, started_at));
@@ -256,6 +266,11 @@ impl Singles {
             self.shared.placing.notify_one();
         }
     }
+}
+
+/// Of one that is being started: a stop waits for its turn, and a kill does not.
+fn is_killed(single: &Single) -> bool {
+    single.run().ending() == Ending::Stop
 }
 
 fn killed() -> Failure {

@@ -9,7 +9,7 @@ use shoal_tests::{Agent, Mounted, binary, skip, turn, until};
 
 use super::start;
 
-fn spawn(agent: &Agent, args: &[&str]) -> Child {
+pub(super) fn spawn(agent: &Agent, args: &[&str]) -> Child {
     let mut ctl = Command::new(binary("ctl"));
     ctl.args(["--host", &format!("unix://{}", agent.socket().display())]).args(args);
     ctl.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::fs;
+use std::io::Read;
 use std::time::Duration;
 
 use prost::Message;
@@ -186,6 +187,40 @@ fn a_kill_ends_a_start_by_hand_and_those_that_wait_behind_it() {
     end(first);
     assert_eq!(state(&agent, "web"), "exited");
     assert!(!agent.dir().join("seen/held").exists(), "it was started once more");
+}
+
+#[test]
+fn the_command_of_one_that_is_killed_on_its_way_up_never_runs() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    for ends_meanwhile in [false, true] {
+        let mut agent = start();
+        let seen = agent.dir().join("seen");
+        let script = "test -e /big && touch /seen/ran; head -c 60000000 /dev/zero >/big";
+        let mount = format!("-v{}:/seen", seen.display());
+        agent.must(&["run", "--name=web", &mount, "busybox", "sh", "-c", script]);
+        // A start waits for an export, which waits for its reader.
+        let mut export = super::output::spawn(&agent, &["export", "web"]);
+        export.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        let asked = ["start", "kill"].map(|ask| {
+            let client = spawn(&agent, &[ask, "web"]);
+            // Nothing tells that it waits.
+            std::thread::sleep(Duration::from_secs(2));
+            client
+        });
+        if ends_meanwhile {
+            agent.end("-9");
+            agent.restart();
+        }
+        end(export);
+        let answers = asked.map(|mut client| client.wait().unwrap().success());
+        assert_eq!(answers, [false, !ends_meanwhile]);
+        std::thread::sleep(Duration::from_secs(1));
+        assert!(!seen.join("ran").exists(), "{ends_meanwhile}");
+        assert_eq!(state(&agent, "web"), "exited");
+    }
 }
 
 #[test]
