@@ -14,6 +14,7 @@ pub mod excerpt;
 mod holes;
 mod mount_table;
 mod pack;
+pub mod prior_links;
 mod resolve;
 pub mod room;
 pub mod shared;

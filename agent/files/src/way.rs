@@ -24,10 +24,19 @@ const ST_NOSYMFOLLOW: u64 = 0x2000;
 pub struct Way {
     /// Absolute, and without links unless the way [is magic](Self::is_magic). Its last names may be missing.
     pub place: PathBuf,
-    /// Where those were that have been met, each without links before it.
-    pub links: Vec<PathBuf>,
+    /// Those that have been met.
+    pub links: Vec<Link>,
     /// The last link is one of /proc, which does not say where it leads: the place has it, and what comes behind it.
     pub is_magic: bool,
+}
+
+/// A symbolic link.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Link {
+    /// Where it is, without links before it.
+    pub path: PathBuf,
+    /// What it says; nothing for one of /proc.
+    pub target: PathBuf,
 }
 
 impl Way {
@@ -65,11 +74,11 @@ impl Way {
                         return Err(Errno::LOOP.into());
                     }
                     Found::Link(target) => {
-                        way.links.push(way.place.join(name));
                         after = target.components().chain(after.components()).collect();
+                        way.links.push(Link { path: way.place.join(name), target });
                     }
                     Found::MagicLink => {
-                        way.links.push(way.place.join(name));
+                        way.links.push(Link { path: way.place.join(name), target: PathBuf::new() });
                         return Ok(Self { place: way.place.join(rest), is_magic: true, ..way });
                     }
                 },
@@ -80,7 +89,8 @@ impl Way {
 
     /// The folders around its place and around its links, some of them several times.
     pub fn folders(&self) -> impl Iterator<Item = &Path> {
-        self.links.iter().chain([&self.place]).flat_map(|path| path.ancestors().skip(1))
+        let links = self.links.iter().map(|link| &link.path);
+        links.chain([&self.place]).flat_map(|path| path.ancestors().skip(1))
     }
 
     /// Holds what is at its place now.
@@ -206,7 +216,9 @@ mod tests {
         symlink("d", top.join("current")).unwrap();
         symlink("../d/d", top.join("d/inner")).unwrap();
         let way = Way::of(&top.join("current/inner/new/er")).unwrap();
-        assert_eq!(way.links, ["current", "d/inner"].map(|link| top.join(link)));
+        let link =
+            |(path, target): (&str, &str)| Link { path: top.join(path), target: target.into() };
+        assert_eq!(way.links, [("current", "d"), ("d/inner", "../d/d")].map(link));
         assert_eq!(way.place, top.join("d/d/new/er"));
     }
 

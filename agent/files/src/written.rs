@@ -24,6 +24,7 @@ const GUARDED: u8 = b'g';
 const SINGLE_FILE: u8 = b'f';
 const PROJECT: u8 = b'p';
 const SOURCE: u8 = b's';
+const PRIOR_LINK: u8 = b'l';
 /// After each half of such an entry. No text has it (RFC 3629).
 const END_OF_PATH: u8 = 0xff;
 
@@ -41,6 +42,8 @@ pub struct Written {
     /// Sources of mounts that have links on their way, as they were written, each with a place that it was let lead to
     /// (docs/decisions/0037).
     pub sources: BTreeSet<(String, String)>,
+    /// Links that were there before the folders around them were listed, each with what it said.
+    pub prior_links: BTreeSet<(String, String)>,
 }
 
 impl Written {
@@ -74,6 +77,9 @@ impl Written {
                 [SINGLE_FILE, rest @ ..] => written.files.insert(path(rest)),
                 [PROJECT, rest @ ..] => written.projects.insert(path(rest)),
                 [SOURCE, rest @ ..] => pair(rest).is_some_and(|one| written.sources.insert(one)),
+                [PRIOR_LINK, rest @ ..] => {
+                    pair(rest).is_some_and(|one| written.prior_links.insert(one))
+                }
                 _ => continue,
             };
         }
@@ -96,10 +102,12 @@ impl Written {
                 bytes.extend(path.as_os_str().as_bytes().iter().take_while(|byte| **byte != 0));
             }
         }
-        for (source, place) in self.sources.iter().filter(|(source, _)| !source.contains('\0')) {
-            bytes.extend([0, SOURCE]);
-            for path in [source, place] {
-                bytes.extend(path.bytes().chain([END_OF_PATH]));
+        for (kind, pairs) in [(SOURCE, &self.sources), (PRIOR_LINK, &self.prior_links)] {
+            for (first, second) in pairs.iter().filter(|(first, _)| !first.contains('\0')) {
+                bytes.extend([0, kind]);
+                for path in [first, second] {
+                    bytes.extend(path.bytes().chain([END_OF_PATH]));
+                }
             }
         }
         bytes
@@ -118,7 +126,11 @@ impl Written {
             let innermost = part.ancestors().find(|folder| self.folders.contains(*folder));
             guarded.insert(innermost.filter(is_full).unwrap_or(part).to_owned());
         }
+        // Where the other has the folder, a container may have come before whoever has looked.
+        let prior =
+            self.prior_links.iter().filter(|(link, _)| other.around(link.as_ref()).is_none());
         Self {
+            prior_links: prior.cloned().collect(),
             folders: &self.folders - &other.folders,
             guarded: &guarded - &other.guarded,
             files: &self.files - &other.files,
@@ -141,7 +153,7 @@ impl Written {
             guarded: of(&self.guarded),
             files: of(&self.files),
             projects: of(&self.projects),
-            sources: BTreeSet::new(),
+            ..Self::default()
         }
     }
 
@@ -166,13 +178,14 @@ impl Written {
         self.files.extend(other.files);
         self.projects.extend(other.projects);
         self.sources.extend(other.sources);
+        self.prior_links.extend(other.prior_links);
     }
 
     /// Paths of all kinds.
     #[must_use]
     pub fn count(&self) -> usize {
         let paths = [&self.folders, &self.guarded, &self.files, &self.projects];
-        paths.map(BTreeSet::len).iter().sum::<usize>() + self.sources.len()
+        paths.map(BTreeSet::len).iter().sum::<usize>() + self.sources.len() + self.prior_links.len()
     }
 }
 
@@ -210,6 +223,17 @@ mod tests {
     }
 
     #[test]
+    fn no_link_is_prior_that_is_found_in_a_listed_folder() {
+        let links = |paths: &[&str]| paths.iter().map(|&path| (path.into(), "/".into())).collect();
+        let list = Written { folders: ["/srv/app/in".into()].into(), ..Written::default() };
+        let prior_links = links(&["/srv/app/data", "/srv/app/in/data"]);
+        let new =
+            Written { folders: ["/srv/app".into()].into(), prior_links, ..Written::default() };
+        let read = Written::decode(&new.additions_to(&list).encode());
+        assert_eq!(read.prior_links, links(&["/srv/app/data"]));
+    }
+
+    #[test]
     fn one_that_is_too_large_is_not_read_in_part() {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(MOST_BYTES + 1).unwrap();
@@ -224,6 +248,7 @@ mod tests {
             files: [Path::new(folder).join("file")].into(),
             projects: [folder.into()].into(),
             sources: [("/link".to_owned(), folder.to_owned())].into(),
+            ..Written::default()
         };
         let whole = of("/srv/one").encode();
         for length in 0..whole.len() {

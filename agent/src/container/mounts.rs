@@ -290,13 +290,15 @@ fn build_one(
     sources: &Sources<'_>,
 ) -> Result<OciMount, String> {
     let target = Path::new(&mount.target);
-    let access = if mount.read_only { "ro" } else { "rw" };
+    let of_host = sources.find(mount)?;
+    let is_device = of_host.as_ref().is_some_and(|way| is_everybodys_device(&way.place));
+    let access = if mount.read_only || is_device { "ro" } else { "rw" };
     let bind = |(source, further): (PathBuf, Vec<String>), options: &[&str]| {
         let options = options.iter().copied().chain(further.iter().map(String::as_str));
         spec::mount("bind", &source, target, &options.collect::<Vec<_>>())
     };
-    let built = match (mount.r#type(), sources.find(mount)?) {
-        (MountType::Volume, of_host) => {
+    let built = match mount.r#type() {
+        MountType::Volume => {
             let name = volume(&node.volumes, container, mount).unwrap_or_default();
             let made_of = node.volumes.source(&name).map_err(|error| error.to_string())?;
             let depth = if made_of.is_top_alone() { "bind" } else { "rbind" };
@@ -313,7 +315,7 @@ fn build_one(
                 None => bind((own.clone(), sources.part(mount, &own)?), &options),
             }
         }
-        (MountType::Bind, of_host) => {
+        MountType::Bind => {
             let way = of_host.filter(|way| way.place.exists()).ok_or_else(|| missing(mount))?;
             let propagation = match mount.propagation.as_str() {
                 "" => "rprivate",
@@ -322,7 +324,6 @@ fn build_one(
                 }
                 other => return Err(format!("mount propagation {other:?} is unknown")),
             };
-            let access = if is_everybodys_device(&way.place) { "ro" } else { access };
             let depth = match mount.recursive.as_str() {
                 "" => ["rbind", access].to_vec(),
                 "disabled" => ["bind", access].to_vec(),
@@ -331,7 +332,7 @@ fn build_one(
             };
             bind(sources.mounted(mount, way)?, &[&depth[..], &[propagation]].concat())
         }
-        (MountType::Tmpfs, _) => {
+        MountType::Tmpfs => {
             for option in &mount.tmpfs_options {
                 tmpfs::set(&mut Mount::default(), option)?;
             }
@@ -353,7 +354,7 @@ fn build_one(
             let options: Vec<&str> = options.iter().map(String::as_str).collect();
             spec::mount("tmpfs", Path::new("tmpfs"), target, &options)
         }
-        (MountType::Image, _) => return images::mount(node, container, mount),
+        MountType::Image => return images::mount(node, container, mount),
     };
     built.map_err(|error| error.to_string())
 }

@@ -2,17 +2,19 @@
 //! the host's on the way to a source. So the path of each is walked once, its links are judged by what this container can write to
 //! and by what any on the node has been able to, and the place that it has led to is made, filled and mounted by no link.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use shoal_files::MountTable;
 use shoal_files::shared::{Shared, is_hosts_own};
-use shoal_files::way::Way;
+use shoal_files::way::{Link, Way};
 use shoal_files::written::Written;
+use shoal_files::{MountTable, prior_links};
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{Origins, spec};
 
 use super::mounts::{clean, has_own_users, volume};
-use crate::node::Node;
+use crate::node::{Node, Volumes};
 use crate::task::payloads;
 
 /// Files that every container is given.
@@ -34,6 +36,8 @@ pub(super) struct Sources<'a> {
     /// Places in the container of the files that it is given.
     files: Vec<PathBuf>,
     has_own_users: bool,
+    /// Paths with links that were let through, each with its place.
+    allowed: RefCell<BTreeSet<(String, String)>>,
 }
 
 /// One of them.
@@ -102,6 +106,7 @@ impl<'a> Sources<'a> {
             left_out,
             files,
             has_own_users: has_own_users(node, spec),
+            allowed: RefCell::default(),
         })
     }
 
@@ -124,9 +129,8 @@ impl<'a> Sources<'a> {
     }
 
     fn judge(&self, path: &Path, way: Way) -> Result<Way, String> {
-        let own = way.links.iter().find_map(|link| self.against_own(link, &way));
-        let others = || self.node.written.ask(|list| against_others(list, path, &way));
-        let Some(why) = own.or_else(others) else { return Ok(way) };
+        let own = way.links.iter().find_map(|link| self.against_own(&link.path, &way));
+        let Some(why) = own.or_else(|| self.against_others(path, &way)) else { return Ok(way) };
         Err(format!("{}: {why}; if the link is yours, name what it leads to", path.display()))
     }
 
@@ -149,6 +153,27 @@ impl<'a> Sources<'a> {
                 "there is a link on the way in {shown}, of which the container can write to a part"
             )
         })
+    }
+
+    /// What speaks against links that any container of the node may have made. A source that was let lead to a place does so for good:
+    /// what has run starts again after a reboot, whoever has had the folder around it since.
+    fn against_others(&self, path: &Path, way: &Way) -> Option<String> {
+        let entry = pair(path, &way.place).filter(|_| !way.is_magic && !way.links.is_empty());
+        let folder = self.node.written.ask(|list| {
+            // The answer stays the same while the list grows: what is mounted is also listed.
+            let is_known =
+                |entry| list.sources.contains(entry) || self.allowed.borrow().contains(entry);
+            let is_known = entry.as_ref().is_some_and(is_known);
+            way.links.iter().filter(|_| !is_known).find_map(|link| overstepped(list, link, way))
+        });
+        let Some(folder) = folder else {
+            self.allowed.borrow_mut().extend(entry);
+            return None;
+        };
+        Some(format!(
+            "a link leads out of {}, which a container has had, or to a part of it that was kept from one",
+            folder.display()
+        ))
     }
 
     /// What the runtime takes for a mount of what a way has led to: a source, and options.
@@ -179,11 +204,8 @@ impl<'a> Sources<'a> {
         let way = way.map_err(|error| refuse(&format!("can't be reached in it: {error}")))?;
         let part = way.place.strip_prefix(&top).ok().filter(|_| !way.is_magic);
         let part = part.ok_or_else(|| refuse("leads out of it"))?;
-        let leaves_part = |link: &PathBuf| {
-            let had = self.node.written.ask(|list| list.around(link));
-            had.is_some_and(|folder| !way.place.starts_with(folder))
-        };
-        if way.links.iter().any(|link| self.is_of_another_mount(link, mount) || leaves_part(link)) {
+        let is_own = way.links.iter().any(|link| self.is_of_another_mount(&link.path, mount));
+        if is_own || self.against_others(&top.join(&mount.subpath), &way).is_some() {
             return Err(refuse(
                 "has a link on the way, where a container can write; if it is yours, name what it leads to",
             ));
@@ -210,13 +232,17 @@ impl<'a> Sources<'a> {
         // What it may only read is all guarded, though the image's links are there.
         let is_filled_alone = |outer| takes_links(outer) && !is_writable(outer);
         let mut within = within.map(|one| one.mount);
-        within.any(|outer| is_filled_alone(outer) || !self.guarded_parts(outer).is_empty())
+        within.any(|outer| {
+            is_filled_alone(outer)
+                || !outer.subpath.is_empty()
+                || !self.guarded_parts(outer).is_empty()
+        })
     }
 
-    /// What it is kept from of a mount's source, as paths from that: by what is mounted over them. An empty one stands for parts that
+    /// What it is kept from of what it has mounted, as paths from that: by what is mounted over them. An empty one stands for parts that
     /// can't be named.
     fn guarded_parts(&self, outer: &Mount) -> Vec<PathBuf> {
-        if !outer.recursive.is_empty() || !outer.subpath.is_empty() {
+        if !outer.recursive.is_empty() {
             return vec![PathBuf::new()];
         }
         // Targets are clean, and their text is compared far faster than their parts.
@@ -231,16 +257,32 @@ impl<'a> Sources<'a> {
             .collect()
     }
 
-    /// Adds to the node's list the folders in which it can leave links, as far as they are there, and where links have led its sources.
+    /// Adds to the node's list the folders in which it can leave links, as far as they are there, with the links that they have so
+    /// far; and where links have led the sources that were asked for.
     ///
     /// # Errors
     /// There is no room for that.
     pub(super) fn list(&self, container: &str) -> Result<(), String> {
-        let linked = self.of_host.iter().filter_map(|source| {
-            let way = self.find(source.mount).ok().flatten().filter(|way| !way.links.is_empty())?;
-            entry(&source.path, &way)
-        });
-        let written = Written { sources: linked.collect(), ..self.written(container) };
+        // Parts are judged before its own covers in them count. One that is refused is so again when it is mounted.
+        for mount in self.all.iter().filter(|one| !one.subpath.is_empty()) {
+            let own = || {
+                volume(&self.node.volumes, container, mount)
+                    .map(|name| self.node.volumes.path(&name))
+            };
+            let files = self.find(mount).ok().flatten().map(|way| way.place).or_else(own);
+            let _ = files.map(|files| self.part(mount, &files));
+        }
+        let mut written = self.written(container);
+        written.sources = self.allowed.take();
+        // What a volume of the agent's has at first is of a backup, and so a container's.
+        let own = self.node.data_dir.canonicalize().unwrap_or_default();
+        let is_new = |folder: &&PathBuf| {
+            !folder.starts_with(&own)
+                && !self.node.written.ask(|list| list.folders.contains(*folder))
+        };
+        let links =
+            written.folders.iter().filter(is_new).flat_map(|folder| prior_links::of(folder));
+        written.prior_links = links.filter_map(|link| pair(&link.path, &link.target)).collect();
         let listed = self.node.written.add(&written);
         listed.map_err(|error| format!("can't note the folders that it writes to: {error}"))
     }
@@ -265,6 +307,8 @@ impl<'a> Sources<'a> {
                 (None, Some(name)) => volumes.folders_of(&name).iter().filter_map(real).collect(),
                 (None, None) => Vec::new(),
             };
+            let mounted: Vec<PathBuf> =
+                real.iter().map(|folder| place_in(folder, &below)).collect();
             let real = real.into_iter().flat_map(|folder| self.with_inner(folder, &below, mount));
             let (files, real): (Vec<_>, Vec<_>) = real.partition(|path| path.is_file());
             written.files.extend(files.iter().flat_map(|file| self.host.other_places(file)));
@@ -274,6 +318,10 @@ impl<'a> Sources<'a> {
             for folder in
                 real.into_iter().filter(|folder| is_folder(folder) && !is_hosts_own(folder))
             {
+                // Of a volume around its part it has nothing.
+                let is_around =
+                    mounted.iter().any(|part| *part != folder && part.starts_with(&folder));
+                let parts = if is_around { &[] } else { &parts[..] };
                 written.guarded.extend(parts.iter().map(|part| place_in(&folder, part)));
                 let others = other_places(&self.host, &folder);
                 written.guarded.extend(others.iter().filter(|_| !parts.is_empty()).cloned());
@@ -299,23 +347,24 @@ fn walk(path: &Path) -> Result<Way, String> {
     Way::of(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// What speaks against links that any container of the node may have made. A source that was let lead to a place does so for good:
-/// what has run starts again after a reboot, whoever has had the folder around it since.
-fn against_others(list: &Written, path: &Path, way: &Way) -> Option<String> {
-    if entry(path, way).is_some_and(|entry| list.sources.contains(&entry)) {
-        return None;
+/// The folder in which a container may have left a link, if the way leads to more than that one had.
+fn overstepped(list: &Written, link: &Link, way: &Way) -> Option<PathBuf> {
+    // Those are not listed, nor is what was covered in them.
+    let is_anonymous = |folder: &&Path| {
+        folder.file_name().and_then(|name| Volumes::owner(name.to_str()?)).is_some()
+    };
+    if let Some(volume) = link.path.ancestors().skip(1).find(is_anonymous) {
+        return Some(volume.to_owned());
     }
-    let refused = way.links.iter().filter(|link| way.is_magic || !list.lets_lead(link, &way.place));
-    let folder = refused.filter_map(|link| list.around(link)).next()?.display();
-    Some(format!(
-        "a link leads out of {folder}, which a container has had, or to a part of it that was kept from one"
-    ))
+    let is_prior =
+        pair(&link.path, &link.target).is_some_and(|one| list.prior_links.contains(&one));
+    let is_within = !way.is_magic && list.lets_lead(&link.path, &way.place);
+    list.around(&link.path).filter(|_| !is_prior && !is_within).map(Path::to_owned)
 }
 
-/// As the list has a source and its place.
-fn entry(path: &Path, way: &Way) -> Option<(String, String)> {
-    let place = way.place.to_str().filter(|_| !way.is_magic)?;
-    Some((path.to_str()?.to_owned(), place.to_owned()))
+/// As the list has them.
+fn pair(first: &Path, second: &Path) -> Option<(String, String)> {
+    Some((first.to_str()?.to_owned(), second.to_str()?.to_owned()))
 }
 
 /// What a copy has to know of the mounts that were asked for.

@@ -100,12 +100,14 @@ impl WrittenFolders {
     }
 
     fn drop_missing(&self, known: &mut Known) -> io::Result<()> {
-        let Written { folders, guarded, files, projects, sources } = &mut known.written;
+        let Written { folders, guarded, files, projects, sources, prior_links } =
+            &mut known.written;
         let is_there = |path: &PathBuf| !matches!(path.try_exists(), Ok(false));
         folders.retain(is_there);
         files.retain(is_there);
         projects.retain(is_there);
         sources.retain(|(_, place)| is_there(&place.into()));
+        prior_links.retain(|(link, _)| Path::new(link).is_symlink());
         guarded.retain(|path| path.ancestors().any(|folder| folders.contains(folder)));
         known.most = MANY.max(2 * known.written.count());
         self.replace(&known.written)

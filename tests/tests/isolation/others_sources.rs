@@ -66,7 +66,56 @@ fn a_link_in_one_part_of_a_volume_leads_nobody_to_the_rest() {
     let read = lab.run(&[&part("current/uploads")], &["cat", "/part/password"]);
     lab.tried("another's link in a part of a volume", lab.flag_in(&read.stdout));
     assert_eq!(lab.run(&[&part("current/new")], &["true"]).code, 0);
+    let link = ["ln", "-s", "db", "/v/public"];
+    assert_eq!(lab.run(&["-vparts:/v", "--tmpfs=/v/db"], &link).code, 0);
+    let read = lab.run(&[&part("public")], &["cat", "/part/password"]);
+    lab.tried("another's link to a covered part of a volume", lab.flag_in(&read.stdout));
     lab.judge();
+}
+
+#[test]
+fn a_source_goes_by_no_link_in_a_volume_without_a_name() {
+    let Some(lab) = Lab::open() else { return };
+    lab.start("app", &["-v/v"], &["sleep", "600"]);
+    lab.agent.must(&["exec", "app", "ln", "-s", &lab.host().display().to_string(), "/v/public"]);
+    let files = lab.agent.must(&["inspect", "-f", "{{(index .Mounts 0).Source}}", "app"]);
+    let read = lab.run(&[&format!("-v{}/public:/www", files.trim())], &["cat", "/www/flag"]);
+    lab.tried("another's link in a volume without a name", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+/// Which of two services comes first is chance.
+#[test]
+fn a_link_that_was_there_before_any_container_leads_on_until_it_is_changed() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app", "disk/db"]);
+    symlink("../disk", share.join("app/data")).unwrap();
+    let app = format!("-v{text}/app:/app");
+    assert_eq!(lab.run(&[&app], &["true"]).code, 0);
+    assert_eq!(lab.run(&[&format!("-v{text}/app/data/db:/db")], &["true"]).code, 0);
+    lab.run(&[&app], &["ln", "-sfn", &lab.host().display().to_string(), "/app/data"]);
+    let read = lab.run(&[&format!("-v{text}/app/data:/data")], &["cat", "/data/flag"]);
+    lab.tried("another's link in the place of an older one", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+#[test]
+fn a_device_and_a_part_of_a_volume_lead_on_where_they_have_led() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["serial/by/its/id"]);
+    symlink("/dev/zero", share.join("serial/by/its/id/stick")).unwrap();
+    let make = "cd /v; mkdir -p site/a/b/c old/1 old/2; ln -s ../../../../old/1 site/a/b/c/now";
+    assert_eq!(lab.run(&["-vparts:/v"], &["sh", "-c", make]).code, 0);
+    let part = |path| format!("--mount=src=parts,dst=/part,volume-subpath={path}");
+    let (stick, now) =
+        (format!("--device={text}/serial/by/its/id/stick:/dev/x"), part("site/a/b/c/now"));
+    assert_eq!(lab.run(&[&stick, &now], &["true"]).code, 0);
+    assert_eq!(lab.run(&[&format!("-v{text}/serial:/serial"), &part("site")], &["true"]).code, 0);
+    assert_eq!(lab.run(&[&stick, &now], &["true"]).code, 0);
+    for release in ["old/1", "old/2"] {
+        assert_eq!(lab.run(&["-vparts:/v"], &["ln", "-sfn", release, "/v/current"]).code, 0);
+        assert_eq!(lab.run(&[&part("current"), "--tmpfs=/part/cache"], &["true"]).code, 0);
+    }
 }
 
 #[test]
@@ -85,9 +134,10 @@ fn a_source_goes_by_no_link_that_a_login_has_planted() {
 #[test]
 fn ones_own_links_lead_on_where_they_have_led_and_within_a_folder() {
     let Some(mut lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
-    let (share, text) = lab.share(&["app/releases/1", "app/releases/2", "disk"]);
-    symlink("../disk", share.join("app/data")).unwrap();
-    let (data, current) = (format!("-v{text}/app/data:/d"), format!("-v{text}/app/current:/c"));
+    let (share, text) = lab.share(&["app/releases/1", "app/releases/2", "app/far/down/in", "disk"]);
+    symlink(share.join("disk"), share.join("app/far/down/in/data")).unwrap();
+    let (data, current) =
+        (format!("-v{text}/app/far/down/in/data:/d"), format!("-v{text}/app/current:/c"));
     lab.start("db", &[&data], &["sleep", "600"]);
     assert_eq!(lab.run(&[&format!("-v{text}/app:/app")], &["true"]).code, 0);
     lab.agent.reboot();
@@ -98,6 +148,6 @@ fn ones_own_links_lead_on_where_they_have_led_and_within_a_folder() {
         let ran = lab.run(&[&current, "--tmpfs=/c/cache"], &["true"]);
         assert_eq!(ran.code, 0, "{release}: {ran:?}");
     }
-    put_link(lab.host(), share.join("app/data"));
+    put_link(lab.host(), share.join("app/far/down/in/data"));
     lab.agent.ends(1, &["restart", "-t0", "db"]);
 }
