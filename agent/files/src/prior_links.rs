@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Dir, FileType, OFlags, ResolveFlags};
 
@@ -16,9 +16,9 @@ const LEVELS: usize = 3;
 /// Entries that are looked at: a start waits for it.
 const MOST_ENTRIES: usize = 2000;
 /// Each takes room in the node's list.
-const MOST_LINKS: usize = 64;
+const MOST_LINKS: usize = 256;
 
-/// Those near the top that may lead out of it, the uppermost first. What can't be read, or is another mount's, is left out.
+/// Those near the top, the uppermost first. What can't be read, or is another mount's, is left out.
 #[must_use]
 pub fn of(top: &Path) -> Vec<Link> {
     let mut search =
@@ -59,9 +59,7 @@ impl Search<'_> {
                 self.folders.push_back(path.join(name));
             } else if found == FileType::Symlink {
                 let target = folder.link(name)?;
-                if target.components().any(|part| !matches!(part, Component::Normal(_))) {
-                    self.links.push(Link { path: self.top.join(path).join(name), target });
-                }
+                self.links.push(Link { path: self.top.join(path).join(name), target });
             }
         }
         Ok(())
@@ -79,10 +77,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let top = dir.path().canonicalize().unwrap();
         std::fs::create_dir_all(top.join("a/b/c")).unwrap();
-        for (link, target) in [("a/b/c/deep", "/"), ("a/b/up", ".."), ("down", "a"), ("out", "/")] {
+        for (link, target) in [("a/b/c/deep", "/"), ("a/b/up", ".."), ("down", "a")] {
             symlink(target, top.join(link)).unwrap();
         }
         let found: Vec<PathBuf> = of(&top).into_iter().map(|link| link.path).collect();
-        assert_eq!(found, ["out", "a/b/up"].map(|link| top.join(link)));
+        assert_eq!(found, ["down", "a/b/up"].map(|link| top.join(link)));
     }
 }

@@ -291,7 +291,9 @@ fn build_one(
 ) -> Result<OciMount, String> {
     let target = Path::new(&mount.target);
     let of_host = sources.find(mount)?;
-    let is_device = of_host.as_ref().is_some_and(|way| is_everybodys_device(&way.place));
+    let is_device = of_host
+        .as_ref()
+        .is_some_and(|way| is_everybodys_device(&clean(&way.place.join(&mount.subpath))));
     let access = if mount.read_only || is_device { "ro" } else { "rw" };
     let bind = |(source, further): (PathBuf, Vec<String>), options: &[&str]| {
         let options = options.iter().copied().chain(further.iter().map(String::as_str));

@@ -234,17 +234,13 @@ impl<'a> Sources<'a> {
         // What it may only read is all guarded, though the image's links are there.
         let is_filled_alone = |outer| takes_links(outer) && !is_writable(outer);
         let mut within = within.map(|one| one.mount);
-        within.any(|outer| {
-            is_filled_alone(outer)
-                || !outer.subpath.is_empty()
-                || !self.guarded_parts(outer).is_empty()
-        })
+        within.any(|outer| is_filled_alone(outer) || !self.guarded_parts(outer).is_empty())
     }
 
-    /// What it is kept from of what it has mounted, as paths from that: by what is mounted over them. An empty one stands for parts that
+    /// What it is kept from of a mount's source, as paths from that: by what is mounted over them. An empty one stands for parts that
     /// can't be named.
     fn guarded_parts(&self, outer: &Mount) -> Vec<PathBuf> {
-        if !outer.recursive.is_empty() {
+        if !outer.recursive.is_empty() || !outer.subpath.is_empty() {
             return vec![PathBuf::new()];
         }
         // Targets are clean, and their text is compared far faster than their parts.
@@ -329,5 +325,7 @@ fn mounts_below(host: &MountTable, folder: &Path, mount: &Mount) -> Vec<PathBuf>
 }
 
 fn is_writable(mount: &Mount) -> bool {
-    !mount.read_only || mount.recursive == "writable"
+    // What the host mounts there later comes as it is.
+    let follows_host = !matches!(mount.propagation.as_str(), "" | "private" | "rprivate");
+    !mount.read_only || mount.recursive == "writable" || follows_host
 }

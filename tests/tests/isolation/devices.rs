@@ -166,6 +166,10 @@ fn a_null_device_that_hides_a_file_stays_as_the_host_has_it() {
     let device = format!("-odevice={}", null.display());
     lab.agent.must(&["volume", "create", "-otype=none", "-oo=bind", &device, "null"]);
     assert_eq!(lab.run(&["-vnull:/app/.env:nocopy"], &["sh", "-c", script]).code, 0);
+    let folder = format!("-odevice={}", lab.host().display());
+    lab.agent.must(&["volume", "create", "-otype=none", "-oo=bind", &folder, "around"]);
+    let part = "--mount=src=around,dst=/app/.env,volume-subpath=null";
+    assert_eq!(lab.run(&[part], &["sh", "-c", script]).code, 0);
     let found = fs::metadata(&null).unwrap();
     let is_changed = (found.mode() & 0o777, found.uid()) != (0o666, 0);
     lab.tried("the mode of a mounted null device", is_changed.then(|| format!("{found:?}")));

@@ -58,17 +58,21 @@ fn a_source_is_mounted_as_it_was_judged() {
 #[test]
 fn a_link_in_one_part_of_a_volume_leads_nobody_to_the_rest() {
     let Some(lab) = Lab::open() else { return };
-    let make = "cd /v; mkdir -p app/new db; cat /flag >db/password; ln -s app current";
+    let make = "cd /v; mkdir app db; cat /flag >db/password; ln -s app current";
     let flag = format!("-v{}:/flag", lab.flag());
     assert_eq!(lab.run(&["-vparts:/v", &flag], &["sh", "-c", make]).code, 0);
     let part = |path| format!("--mount=src=parts,dst=/part,volume-subpath={path}");
-    assert_eq!(lab.run(&[&part("app")], &["ln", "-s", "../db", "/part/uploads"]).code, 0);
+    assert_eq!(lab.run(&[&part("current")], &["ln", "-s", "../db", "/part/uploads"]).code, 0);
     let read = lab.run(&[&part("current/uploads")], &["cat", "/part/password"]);
     lab.tried("another's link in a part of a volume", lab.flag_in(&read.stdout));
-    assert_eq!(lab.run(&[&part("current/new")], &["true"]).code, 0);
+    assert_eq!(lab.run(&[&part("current")], &["true"]).code, 0);
+    // Nothing has been a part of this one yet.
+    let make = "cd /v; mkdir db; cat /flag >db/password";
+    assert_eq!(lab.run(&["-vwhole:/v", &flag], &["sh", "-c", make]).code, 0);
     let link = ["ln", "-s", "db", "/v/public"];
-    assert_eq!(lab.run(&["-vparts:/v", "--tmpfs=/v/db"], &link).code, 0);
-    let read = lab.run(&[&part("public")], &["cat", "/part/password"]);
+    assert_eq!(lab.run(&["-vwhole:/v", "--tmpfs=/v/db"], &link).code, 0);
+    let public = "--mount=src=whole,dst=/part,volume-subpath=public";
+    let read = lab.run(&[public], &["cat", "/part/password"]);
     lab.tried("another's link to a covered part of a volume", lab.flag_in(&read.stdout));
     lab.judge();
 }
@@ -90,12 +94,42 @@ fn a_link_that_was_there_before_any_container_leads_on_until_it_is_changed() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app", "disk/db"]);
     symlink("../disk", share.join("app/data")).unwrap();
+    symlink("data/db", share.join("app/db")).unwrap();
     let app = format!("-v{text}/app:/app");
     assert_eq!(lab.run(&[&app], &["true"]).code, 0);
-    assert_eq!(lab.run(&[&format!("-v{text}/app/data/db:/db")], &["true"]).code, 0);
+    assert_eq!(lab.run(&[&format!("-v{text}/app/db:/db")], &["true"]).code, 0);
     lab.run(&[&app], &["ln", "-sfn", &lab.host().display().to_string(), "/app/data"]);
     let read = lab.run(&[&format!("-v{text}/app/data:/data")], &["cat", "/data/flag"]);
     lab.tried("another's link in the place of an older one", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+#[test]
+fn a_folder_counts_as_written_where_the_host_may_mount_something_for_a_reader() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["disks/one"]);
+    lab.ctl(&["create", &format!("-v{text}/disks:/disks:ro,rslave"), "-v/v", &lab.plain()]);
+    // As it could, once the disk is mounted.
+    symlink(lab.host(), share.join("disks/one/public")).unwrap();
+    let read = lab.run(&[&format!("-v{text}/disks/one/public:/www")], &["cat", "/www/flag"]);
+    lab.tried("another's link on a disk that came later", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+#[test]
+fn a_link_in_an_overlay_leads_nobody_to_what_users_of_its_own_may_not_read() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["lower", "upper/app", "work"]);
+    fs::copy(lab.flag(), share.join("upper/app/key")).unwrap();
+    for (path, mode) in [("upper/app", 0o777), ("upper/app/key", 0o600)] {
+        fs::set_permissions(share.join(path), PermissionsExt::from_mode(mode)).unwrap();
+    }
+    let layers = format!("-oo=lowerdir={text}/lower,upperdir={text}/upper,workdir={text}/work");
+    lab.agent.must(&["volume", "create", "-otype=overlay", "-odevice=overlay", &layers, "layers"]);
+    let linked = lab.run(&["--userns=remapped", "-vlayers:/v"], &["ln", "-s", "key", "/v/app/env"]);
+    assert_eq!(linked.code, 0, "{linked:?}");
+    let read = lab.run(&[&format!("-v{text}/upper/app/env:/env:ro")], &["cat", "/env"]);
+    lab.tried("another's link to what it may not read", lab.flag_in(&read.stdout));
     lab.judge();
 }
 
@@ -104,7 +138,7 @@ fn a_device_and_a_part_of_a_volume_lead_on_where_they_have_led() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["serial/by/its/id"]);
     symlink("/dev/zero", share.join("serial/by/its/id/stick")).unwrap();
-    let make = "cd /v; mkdir -p site/a/b/c old/1 old/2; ln -s ../../../../old/1 site/a/b/c/now";
+    let make = "cd /v; mkdir -p site/a/b/c old/1; ln -s ../../../../old/1 site/a/b/c/now";
     assert_eq!(lab.run(&["-vparts:/v"], &["sh", "-c", make]).code, 0);
     let part = |path| format!("--mount=src=parts,dst=/part,volume-subpath={path}");
     let (stick, now) =
@@ -112,10 +146,6 @@ fn a_device_and_a_part_of_a_volume_lead_on_where_they_have_led() {
     assert_eq!(lab.run(&[&stick, &now], &["true"]).code, 0);
     assert_eq!(lab.run(&[&format!("-v{text}/serial:/serial"), &part("site")], &["true"]).code, 0);
     assert_eq!(lab.run(&[&stick, &now], &["true"]).code, 0);
-    for release in ["old/1", "old/2"] {
-        assert_eq!(lab.run(&["-vparts:/v"], &["ln", "-sfn", release, "/v/current"]).code, 0);
-        assert_eq!(lab.run(&[&part("current"), "--tmpfs=/part/cache"], &["true"]).code, 0);
-    }
 }
 
 #[test]
@@ -148,6 +178,11 @@ fn ones_own_links_lead_on_where_they_have_led_and_within_a_folder() {
         let ran = lab.run(&[&current, "--tmpfs=/c/cache"], &["true"]);
         assert_eq!(ran.code, 0, "{release}: {ran:?}");
     }
+    // Its own cover, in what it has by another name.
+    let release = format!("-v{text}/app/releases/3:/w");
+    fs::create_dir(share.join("app/releases/3")).unwrap();
+    put_link("releases/3", share.join("app/current"));
+    assert_eq!(lab.run(&[&release, "-v/w/modules", &format!("{current}:ro")], &["true"]).code, 0);
     put_link(lab.host(), share.join("app/far/down/in/data"));
     lab.agent.ends(1, &["restart", "-t0", "db"]);
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use shoal_files::prior_links;
 use shoal_files::shared::is_hosts_own;
+use shoal_files::way::Way;
 use shoal_files::written::Written;
 use shoal_proto::v1::Mount;
 
@@ -17,14 +18,15 @@ impl Sources<'_> {
     /// # Errors
     /// There is no room for that.
     pub(in crate::container) fn list(&self, container: &str) -> Result<(), String> {
-        // Parts are judged before its own covers in them count. One that is refused is so again when it is mounted.
-        for mount in self.all.iter().filter(|one| !one.subpath.is_empty()) {
-            let own = || {
-                volume(&self.node.volumes, container, mount)
-                    .map(|name| self.node.volumes.path(&name))
-            };
+        // All are judged before its own covers count. One that is refused is so again when it is mounted.
+        for mount in self.all {
+            let name = volume(&self.node.volumes, container, mount);
+            let own = || name.map(|name| self.node.volumes.path(&name));
             let files = self.find(mount).ok().flatten().map(|way| way.place).or_else(own);
-            let _ = files.map(|files| self.part(mount, &files));
+            if let Some(files) = files.filter(|_| !mount.subpath.is_empty()) {
+                let _ = self.part(mount, &files);
+                self.keep_inner_links(&files);
+            }
         }
         let mut written = self.written(container);
         written.sources = self.allowed.take();
@@ -41,6 +43,17 @@ impl Sources<'_> {
         listed.map_err(|error| format!("can't note the folders that it writes to: {error}"))
     }
 
+    /// A volume is guarded as a whole once a part of it is mounted. The links near its top that may be followed until then still name parts.
+    fn keep_inner_links(&self, files: &Path) {
+        let is_open = |top: &PathBuf| !self.node.written.ask(|list| list.guarded.contains(top));
+        let Some(top) = files.canonicalize().ok().filter(is_open) else { return };
+        for link in prior_links::of(&top) {
+            if let Some(way) = Way::of(&link.path).ok().filter(|way| way.place.starts_with(&top)) {
+                self.against_others(&link.path, &way);
+            }
+        }
+    }
+
     fn written(&self, container: &str) -> Written {
         let volumes = &self.node.volumes;
         let mut written = Written::default();
@@ -51,18 +64,19 @@ impl Sources<'_> {
                 continue;
             }
             let mut parts = self.guarded_parts(mount);
+            let name = volume(volumes, container, mount);
+            let made_of = name.as_ref().and_then(|name| volumes.source(name).ok());
+            let is_of_host = of_host.is_some() || made_of.is_some_and(|one| one.is_of_host());
             // It is kept from all that its root may not read.
-            parts.extend((self.has_own_users && of_host.is_some()).then(PathBuf::new));
+            parts.extend((self.has_own_users && is_of_host).then(PathBuf::new));
             let below = PathBuf::from(&mount.subpath);
             let real = |folder: &PathBuf| folder.canonicalize().ok();
-            let real: Vec<PathBuf> = match (of_host, volume(volumes, container, mount)) {
+            let real: Vec<PathBuf> = match (of_host, name) {
                 (Some(way), _) if way.is_magic => real(&way.place).into_iter().collect(),
                 (Some(way), _) => way.open().map(|_| way.place).into_iter().collect(),
                 (None, Some(name)) => volumes.folders_of(&name).iter().filter_map(real).collect(),
                 (None, None) => Vec::new(),
             };
-            let mounted: Vec<PathBuf> =
-                real.iter().map(|folder| place_in(folder, &below)).collect();
             let real = real.into_iter().flat_map(|folder| self.with_inner(folder, &below, mount));
             let (files, real): (Vec<_>, Vec<_>) = real.partition(|path| path.is_file());
             written.files.extend(files.iter().flat_map(|file| self.host.other_places(file)));
@@ -72,10 +86,6 @@ impl Sources<'_> {
             for folder in
                 real.into_iter().filter(|folder| is_folder(folder) && !is_hosts_own(folder))
             {
-                // Of a volume around its part it has nothing.
-                let is_around =
-                    mounted.iter().any(|part| *part != folder && part.starts_with(&folder));
-                let parts = if is_around { &[] } else { &parts[..] };
                 written.guarded.extend(parts.iter().map(|part| place_in(&folder, part)));
                 let others = other_places(&self.host, &folder);
                 written.guarded.extend(others.iter().filter(|_| !parts.is_empty()).cloned());
