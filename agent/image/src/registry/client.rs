@@ -71,6 +71,8 @@ pub(super) struct Client {
     name: Arc<str>,
     /// The registry's host, as in its URLs.
     host: Arc<str>,
+    /// Its port; none for that of HTTPS.
+    port: Option<u16>,
     /// Where the certificate of its authority belongs.
     put_at: Option<PathBuf>,
     registry: reqwest::Client,
@@ -101,6 +103,7 @@ impl Client {
         Ok(Self {
             name: name.into(),
             host: host.into(),
+            port: Url::parse(&format!("https://{name}")).ok().and_then(|url| url.port()),
             put_at,
             registry: build(builder(trust)?),
             others: build(builder(&others)?),
@@ -115,6 +118,7 @@ impl Client {
         Ok(Self {
             name: name.into(),
             host: name.into(),
+            port: None,
             put_at: None,
             registry: client.clone(),
             others: client,
@@ -159,6 +163,11 @@ impl Client {
         Err(self.astray(&at, "which points on and on"))
     }
 
+    /// Another port of its host is another server, which may trust this node's certificate too.
+    fn is_registry(&self, url: &Url) -> bool {
+        url.host_str() == Some(&self.host) && url.port() == self.port
+    }
+
     async fn send_once(
         &self,
         url: &Url,
@@ -166,12 +175,11 @@ impl Client {
         ask: &Ask<'_>,
     ) -> Result<reqwest::Response, RegistryError> {
         let host = url.host_str().unwrap_or_default();
-        let client = if host == &*self.host && authorization.is_some() {
-            &self.registry
-        } else {
+        if host != &*self.host || authorization.is_none() {
             self.reach.check(host).map_err(|near| self.near(near.0))?;
-            &self.others
-        };
+        }
+        let is_own = authorization.is_some() && self.is_registry(url);
+        let client = if is_own { &self.registry } else { &self.others };
         let mut request = client.request(ask.method.clone(), url.clone());
         if let Some(authorization) = authorization {
             request = authorization.add_to(request);
@@ -311,6 +319,18 @@ mod tests {
         assert!((0..59).all(|_| pace.keeps_up(second, 1)));
         assert!(!pace.keeps_up(second, 1));
         assert!((0..600).all(|_| pace.keeps_up(second, SLOWEST / 60 + 1)));
+    }
+
+    #[test]
+    fn the_nodes_certificate_is_for_one_port() {
+        for (name, own) in [("a.test", ""), ("a.test:443", ""), ("a.test:5443", ":5443")] {
+            let client = Client::new(name, "a.test", None, &Trust::default(), Arc::new(|_| false));
+            let client = client.unwrap();
+            for port in ["", ":5443", ":8443"] {
+                let url = Url::parse(&format!("https://a.test{port}/token")).unwrap();
+                assert_eq!(client.is_registry(&url), port == own, "{name} {url}");
+            }
+        }
     }
 
     /// A registry that is far away, whose word is all that leads here.
