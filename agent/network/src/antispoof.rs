@@ -25,7 +25,7 @@ use rtnetlink::{Error, Handle};
 
 use crate::bpf::{
     self, AND, IS, Instruction, LOAD_BYTE, LOAD_HALF, LOAD_HALF_BEHIND, LOAD_HEADER_LENGTH,
-    LOAD_WORD,
+    LOAD_WORD, PLAIN_IPV4,
 };
 use crate::error::NetworkError;
 use crate::link;
@@ -48,8 +48,6 @@ const IPV4: u32 = 0x0800;
 const ARP: u32 = 0x0806;
 const IPV6: u32 = 0x86dd;
 const PAYLOAD: u32 = 14;
-/// The version, and a header of five words.
-const PLAIN_IPV4: u32 = 0x45;
 const IPV4_FRAGMENT: u32 = 14 + 6;
 const IPV4_PROTOCOL: u32 = 14 + 9;
 const IPV4_SOURCE: u32 = 14 + 12;
@@ -135,7 +133,10 @@ fn classic(program: &[Instruction]) -> Vec<TcFilterBpfOption> {
 fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
     let of_type =
         |kind, steps: &[bpf::Step]| [&[(LOAD_HALF, ETHER_TYPE), (IS, kind)], steps].concat();
-    let own = of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (IS, address.into())]);
+    // Without options, behind which a port would lie where checksums may be put. That is asked first: what ends before a port passes.
+    let plain = [(LOAD_BYTE, PAYLOAD), (IS, PLAIN_IPV4)];
+    let own =
+        [of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (IS, address.into())]), plain.into()].concat();
     // A protocol, and two bytes of its header.
     let begins = |protocol, at, value| {
         let first = [
@@ -152,9 +153,7 @@ fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
         // It is no router. Who is told so takes it for the node's word, and sends all that is for the node in small pieces.
         (begins(ICMP, 0, FRAGMENTATION_NEEDED), DROP),
         (begins(UDP, 2, DHCP_CLIENT), DROP),
-        // Without options, behind which a port would lie where segments get their checksums. Those may have lost their
-        // socket, by which the other filter knows them.
-        ([&own[..], &[(LOAD_BYTE, PAYLOAD), (IS, PLAIN_IPV4)]].concat(), PASS),
+        (own.clone(), PASS),
         (of_type(ARP, &[(LOAD_WORD, ARP_SENDER), (IS, address.into())]), PASS),
     ];
     if let Some(second) = second {

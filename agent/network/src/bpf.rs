@@ -1,5 +1,8 @@
 //! Programs in classic BPF (the kernel's Documentation/networking/filter.rst) that compare parts of a packet.
 
+/// The first byte of a packet without options: the version, and a header of five words (RFC 791).
+pub(crate) const PLAIN_IPV4: u32 = 0x45;
+
 pub(crate) const LOAD_WORD: u16 = 0x20;
 pub(crate) const LOAD_HALF: u16 = 0x28;
 pub(crate) const LOAD_BYTE: u16 = 0x30;

@@ -67,16 +67,18 @@ pub(crate) async fn add_veth(
     if let Some(mtu) = interface.mtu {
         (inner, pair) = (inner.mtu(mtu), pair.mtu(mtu));
     }
-    let pair = pair.set_info_data(InfoData::Veth(InfoVeth::Peer(inner.build()))).up().build();
+    let pair = pair.set_info_data(InfoData::Veth(InfoVeth::Peer(inner.build()))).build();
     let what = format!("make interface {}", interface.outer);
     handle.link().add(pair).execute().await.map_err(NetworkError::netlink(what))?;
     let device = index(&interface.outer)?;
     let second = interface.second.map(|second| second.addr());
-    // The other end is not up yet.
     if !interface.is_router {
         antispoof.allow_only(handle, device, interface.address, second).await?;
     }
     sysctl::set_up_veth(&interface.outer)?;
+    // Only now: a container that runs may have brought its own end up at once.
+    let up = handle.link().set(LinkUnspec::new_with_index(device).up().build()).execute();
+    up.await.map_err(NetworkError::netlink(format!("bring {} up", interface.outer)))?;
     lead_to(handle, device, interface.address.into()).await?;
     let Some(second) = second else { return Ok(()) };
     sysctl::enable_ipv6(&interface.outer)?;

@@ -29,7 +29,15 @@ pub(super) fn is_own_error(family: Family) -> String {
             }
         }
     }
-    let program = bpf::first_of(&[(program, 1)], 0);
+    text(&bpf::first_of(&[(program, 1)], 0))
+}
+
+/// Matches a packet of IPv4 whose header has options.
+pub(super) fn has_options() -> String {
+    text(&bpf::first_of(&[(vec![(LOAD_BYTE, 0), (IS, bpf::PLAIN_IPV4)], 0)], 1))
+}
+
+fn text(program: &[bpf::Instruction]) -> String {
     let text =
         program.iter().map(|one| format!("{} 0 {} {}", one.operation, one.if_false, one.argument));
     format!("{},{}", program.len(), text.collect::<Vec<_>>().join(","))

@@ -162,8 +162,7 @@ pub(super) const OVERLAY: &str = r#"
 "#;
 
 /// A client may use one port of its own for connections by two nodes, which would look the same here: those
-/// of each node are a zone, and the container sees another port where two meet. So are containers of two nodes' own networks,
-/// which have the same addresses.
+/// of each node are a zone, and the container sees another port where two meet.
 pub(super) const TOLD_APART: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr != @shared \
      ct original zone set ether saddr map @zones\n";
 
@@ -172,12 +171,18 @@ pub(super) const SENT_BY_A_PROGRAM: &str = "meta skuid != 4294967295";
 
 /// What is sent between nodes is IPv4, whatever it holds. A node that asks this one for what runs there
 /// itself would take the reply as its own: it sees this one as its caller. Of its addresses others know one:
-/// its programs are seen by that, also where a service's address has led them to a gateway's. A node that tries the way is
-/// answered by the same.
+/// its programs are seen by that, also where a service's address has led them to a gateway's. So are the containers of its own
+/// network: another has each of their addresses there, and would get the errors about their packets, and have his fragments joined with
+/// theirs. A node that tries the way is answered by the same.
 pub(super) const OVERLAY_V4: &str = r#"  chain by_a_detour {
     type nat hook postrouting priority srcnat; policy accept;
     oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @at_home snat FAMILY to OWN_ADDRESS
     oifname "OVERLAY_DEVICE" fib saddr type local snat FAMILY to OWN_ADDRESS
+    oifname "OVERLAY_DEVICE" FAMILY saddr @subnets FAMILY saddr != @shared goto as_the_node
+  }
+  chain as_the_node {
+    meta l4proto { tcp, udp, sctp } snat FAMILY to OWN_ADDRESS:EPHEMERAL
+    snat FAMILY to OWN_ADDRESS
   }
   chain answer_back {
     type route hook output priority mangle; policy accept;
@@ -256,9 +261,10 @@ pub(super) const ARRIVING: &str = r#"
   }
 "#;
 /// What other nodes have wrapped. They send it to the address that they know this one by; behind a translation it comes
-/// to another.
-pub(super) const WRAPPED_IN: &str =
-    "    udp dport OVERLAY_PORT FAMILY saddr @peers FAMILY daddr OWN_ADDRESS notrack accept
+/// to another. No node sends IPv4's options: a container has had its checksum put on the header's length then, after the rules there,
+/// which have seen other bytes as its ports.
+pub(super) const WRAPPED_IN: &str = "    udp dport OVERLAY_PORT ip hdrlength != 5 drop
+    udp dport OVERLAY_PORT FAMILY saddr @peers FAMILY daddr OWN_ADDRESS notrack accept
     udp dport OVERLAY_PORT FAMILY saddr @peers fib daddr type local notrack\n";
 /// For DHCP the kernel finds a way to such a sender. It is on no network, and what answers it reaches the host's loopback.
 pub(super) const UNSPECIFIED: &str = "ip saddr 0.0.0.0/8 drop\n    ";

@@ -1,11 +1,13 @@
 //! Frames that a container makes by itself, under addresses of others.
 
-use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::Path;
+use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
-use nix::sys::socket::{MsgFlags, sendto, setsockopt};
+use nix::sys::socket::{self, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, sendto, setsockopt};
 use nix::{libc, setsockopt_impl, sockopt_impl};
 use rustix::net::{AddressFamily, SocketType};
 use shoal_network::{AttachRequest, Desired, InterfaceSettings, Network};
@@ -144,6 +146,97 @@ pub(crate) fn no_checksum_is_put_where_a_container_says() {
             }
             engine.detach("one").await.unwrap();
         }
+        engine.remove_all().await.unwrap();
+    });
+}
+
+/// What a container passes on has no socket, as the segments have that its kernel cuts.
+pub(crate) fn nor_in_ipv6_that_has_no_socket() {
+    let _outside = neighbour("up0", "192.0.2");
+    let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
+    let (own, gateway) = (dual.second(OWN).unwrap(), dual.second(dual.gateway).unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    lab::block_on(async {
+        let engine = lab::engine(FIREWALLS[0], dir.path()).await;
+        let desired = Desired { networks: vec![dual.clone()], ..crate::guarded::desired() };
+        engine.apply(&desired).await.unwrap();
+        let (container, settings) = (idle(), InterfaceSettings::default());
+        let request = AttachRequest { network: dual.clone(), address: OWN, mtu: None, settings };
+        engine.attach("one", &container, &[request]).await.unwrap();
+        assert!(reaches(&container, &gateway.to_string()) && reaches(&container, "192.0.2.1"));
+        lab::on(&container, || {
+            for (name, value) in [
+                ("ipv4/conf/all/forwarding", "1"),
+                ("ipv4/conf/all/accept_local", "1"),
+                ("ipv4/conf/all/rp_filter", "0"),
+                ("ipv4/conf/default/rp_filter", "0"),
+                ("ipv6/conf/all/forwarding", "1"),
+                ("ipv6/conf/default/disable_ipv6", "0"),
+            ] {
+                std::fs::write(format!("/proc/sys/net/{name}"), value).unwrap();
+            }
+        });
+        for command in [
+            "link add in type veth peer name router address 02:00:00:00:00:02",
+            "link set in up",
+            "link set router up",
+        ] {
+            lab::run_in(&container, "ip", &command.split(' ').collect::<Vec<_>>());
+        }
+        let pass_on = |packet: (u16, Vec<u8>), checksum| {
+            let router = [2, 0, 0, 0, 0, 2];
+            send_unfinished(&container, "in", (packet.0, &packet.1), router, checksum);
+        };
+        let datagram = |text| [0, 1, 0x1b, 0x58, 0, 9, 0, 1, text];
+        let four = |text| (0x0800, lab::packet(OWN, NODE, [0, 0], &datagram(text)));
+        let six = |next, options: &[u8], text| {
+            let header = [0x60, 0, 0, 0, 0, 9 + options.len() as u8, next, 64];
+            (
+                0x86dd,
+                [&header[..], &own.octets(), &gateway.octets(), options, &datagram(text)].concat(),
+            )
+        };
+        let host = UdpSocket::bind("[::]:7000").unwrap();
+        pass_on(four(b'4'), Some(26));
+        assert_eq!(lab::receive(&host).unwrap().0, b"4");
+        pass_on(six(60, &[17, 0, 1, 4, 0, 0, 0, 0], b'o'), Some(48));
+        pass_on(six(17, &[], b'p'), Some(40));
+        lab::on(&container, move || UdpSocket::bind("[::]:0")?.send_to(b"6", (gateway, 7000)))
+            .unwrap();
+        assert_eq!(lab::receive(&host).unwrap().0, b"6");
+        // The kernel's own reset has none either.
+        let refused = TcpStream::connect_timeout(&(own, 9).into(), Duration::from_secs(20));
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::ConnectionRefused);
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
+}
+
+/// A container that runs, and may, brings its own end up as soon as it is there.
+pub(crate) fn a_link_carries_nothing_before_it_is_filtered() {
+    let dir = tempfile::tempdir().unwrap();
+    lab::block_on(async {
+        let engine = lab::engine(FIREWALLS[0], dir.path()).await;
+        engine.apply(&crate::guarded::desired()).await.unwrap();
+        let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
+        let (family, kind) = (socket::AddressFamily::Netlink, socket::SockType::Raw);
+        let events = socket::socket(family, kind, flags, SockProtocol::NetlinkRoute).unwrap();
+        let groups = (libc::RTMGRP_LINK | libc::RTMGRP_TC).cast_unsigned();
+        socket::bind(events.as_raw_fd(), &NetlinkAddr::new(0, groups)).unwrap();
+        lab::attach(&engine, "one", &idle(), OWN).await;
+        let (mut message, mut order) = ([0; 8192], Vec::new());
+        while socket::recv(events.as_raw_fd(), &mut message, MsgFlags::empty()).is_ok() {
+            // `struct nlmsghdr`, and the flags of `struct ifinfomsg`.
+            let word = |at: usize| i32::from_ne_bytes(message[at..at + 4].try_into().unwrap());
+            match u16::from_ne_bytes([message[4], message[5]]) {
+                libc::RTM_NEWTFILTER => order.push("filter"),
+                libc::RTM_NEWLINK if word(24) & libc::IFF_UP != 0 => order.push("up"),
+                _ => {}
+            }
+        }
+        order.dedup();
+        assert_eq!(order, ["filter", "up"]);
+        engine.detach("one").await.unwrap();
         engine.remove_all().await.unwrap();
     });
 }

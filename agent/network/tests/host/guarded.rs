@@ -5,15 +5,20 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
 
+use nix::sys::socket::setsockopt;
+use nix::{libc, setsockopt_impl, sockopt_impl};
 use shoal_network::{
-    AttachRequest, Attachment, Container, Desired, Engine, FirewallKind, InterfaceSettings,
-    Network, Overlay, Peer, PortMode, Protocol, PublishedPort, Service, hardware_address,
+    AttachRequest, Attachment, Container, Desired, Endpoint, Engine, FirewallKind,
+    InterfaceSettings, Network, Overlay, Peer, PortMode, Protocol, PublishedPort, Service,
+    hardware_address,
 };
 
 use crate::lab::{self, FIREWALLS, attach, idle, neighbour, network, reaches, run, until};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
+
+sockopt_impl!(IpOptions, SetOnly, libc::IPPROTO_IP, libc::IP_OPTIONS, u32);
 
 pub(crate) fn desired() -> Desired {
     let place = Attachment { network: "net".to_owned(), address: ADDRESS, aliases: Vec::new() };
@@ -193,6 +198,10 @@ pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
                 node.send_to(&wrapped(from, port), (NODE, 2377)).unwrap();
             }
             assert_eq!(lab::receive(&published).unwrap().1.ip(), stranger, "{kind}");
+            // What a container there has made of a datagram to another port, by its checksum.
+            let forger = lab::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            setsockopt(&forger, IpOptions, &u32::from_ne_bytes([1, 1, 1, 0])).unwrap();
+            forger.send_to(&wrapped(PEER, 5432), (NODE, 2377)).unwrap();
             for from in [ELSEWHERE, PEER] {
                 node.send_to(&wrapped(from, 5432), (NODE, 2377)).unwrap();
                 assert_eq!(lab::receive(&private).unwrap().1.ip(), from, "{kind}");
@@ -277,6 +286,49 @@ pub(crate) fn no_node_chooses_whom_it_answers() {
             served.send_to(b"to all", (Ipv4Addr::BROADCAST, 7000)).unwrap();
             served.send_to(b"to it", (NODE, 7000)).unwrap();
             assert_eq!(lab::receive(&host).unwrap().0, b"to it", "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// A container there has it too, and would be told of errors in these packets, with what is in them.
+pub(crate) fn no_address_of_the_nodes_own_network_goes_to_another() {
+    let other = neighbour("up0", "192.0.2");
+    let (subnet, gateway) = ("10.207.0.0/16".parse().unwrap(), Ipv4Addr::new(10, 207, 0, 1));
+    let own = Network { id: Network::OWN.to_owned(), subnet, gateway, ..network() };
+    let address = Ipv4Addr::new(10, 207, 0, 2);
+    let mut desired = with_peer();
+    desired.networks.push(own.clone());
+    desired.containers[0].service.clear();
+    desired.containers[0].attachments[0] =
+        Attachment { network: own.id.clone(), address, aliases: Vec::new() };
+    let addresses = [(network().id, ELSEWHERE)].into();
+    let way_out = Some(network().id);
+    desired.services[0].endpoints = vec![Endpoint { addresses, way_out, ..Endpoint::default() }];
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let (engine, container) = (lab::engine(kind, dir.path()).await, idle());
+            engine.apply(&desired).await.unwrap();
+            let settings = InterfaceSettings::default();
+            let request = AttachRequest { network: own.clone(), address, mtu: None, settings };
+            engine.attach("one", &container, &[request]).await.unwrap();
+            let node = lab::on(&other, || UdpSocket::bind((PEER, 2377)).unwrap());
+            let client = lab::on(&container, || UdpSocket::bind("0.0.0.0:700").unwrap());
+            client.send_to(b"question", (gateway, 5300)).unwrap();
+            let mut all = std::iter::repeat_with(|| lab::receive(&node).unwrap().0);
+            let frame = all.find(|frame| frame.ends_with(b"question")).unwrap();
+            // Behind the headers of VXLAN and Ethernet.
+            let packet = &frame[8 + 14..];
+            let port = u16::from_be_bytes([packet[20], packet[21]]);
+            assert!(packet[12..16] == NODE.octets() && port >= 32768, "{kind}: {packet:?}");
+
+            let [high, low] = port.to_be_bytes();
+            let answer =
+                lab::packet(ELSEWHERE, NODE, [0, 0], &[0, 53, high, low, 0, 9, 0, 0, b'a']);
+            node.send_to(&wrapped_by(PEER, 0x0800, &answer), (NODE, 2377)).unwrap();
+            assert_eq!(lab::receive(&client).unwrap().0, b"a", "{kind}");
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });

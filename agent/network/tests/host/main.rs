@@ -19,7 +19,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 32] = [
+const TESTS: [(&str, fn()); 35] = [
     ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
     (
         "balancing::services_lead_to_their_endpoints_alike",
@@ -62,6 +62,15 @@ const TESTS: [(&str, fn()); 32] = [
     (
         "forged::no_checksum_is_put_where_a_container_says",
         forged::no_checksum_is_put_where_a_container_says,
+    ),
+    ("forged::nor_in_ipv6_that_has_no_socket", forged::nor_in_ipv6_that_has_no_socket),
+    (
+        "forged::a_link_carries_nothing_before_it_is_filtered",
+        forged::a_link_carries_nothing_before_it_is_filtered,
+    ),
+    (
+        "guarded::no_address_of_the_nodes_own_network_goes_to_another",
+        guarded::no_address_of_the_nodes_own_network_goes_to_another,
     ),
     (
         "shadowed::no_container_has_others_send_small_pieces_to_its_node",

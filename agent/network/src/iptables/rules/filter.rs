@@ -207,6 +207,9 @@ impl Writer<'_> {
         }
         let wrapped = self.chains.named("WRAPPED");
         let rule = format!("-p udp -m udp --dport {}", overlay::PORT);
+        // No node sends those. A container does by a checksum on the header's length, and the rules there have seen other ports.
+        let options = format!("{rule} -m bpf --bytecode \"{}\" -j DROP", bytecode::has_options());
+        self.add(Table::Raw, "PREROUTING", options);
         let into = format!("{rule} -m addrtype --dst-type LOCAL -j CT --notrack");
         self.add(Table::Raw, "PREROUTING", into);
         self.add(Table::Raw, "OUTPUT", format!("{rule} -j {wrapped}"));

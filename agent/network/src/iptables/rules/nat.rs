@@ -166,7 +166,8 @@ impl Writer<'_> {
     }
 
     /// A node that asks this one for what runs there itself would take the reply as its own: it sees
-    /// this one as its caller. Of its addresses others know one: its programs are seen by that.
+    /// this one as its caller. Of its addresses others know one: its programs are seen by that, and the containers
+    /// of its own network, whose addresses others have there.
     fn by_a_detour(&mut self, others: &Others) {
         let mut nodes = BTreeMap::new();
         for (address, node) in &others.homes {
@@ -179,5 +180,14 @@ impl Writer<'_> {
         }
         let own = format!("-m addrtype --src-type LOCAL -j SNAT --to-source {}", others.own);
         self.add(Table::Nat, "POSTROUTING", format!("-o {device} {own}"));
+        let (first, last) = self.view.source_ports.possible.clone().into_inner();
+        for Range { subnet, .. } in self.view.networks.iter().filter(|one| !one.is_shared) {
+            let (from, to) = (format!("-s {subnet} -o {device}"), others.own);
+            for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
+                let rule = format!("{from} -p {protocol} -j SNAT --to-source {to}:{first}-{last}");
+                self.add(Table::Nat, "POSTROUTING", rule);
+            }
+            self.add(Table::Nat, "POSTROUTING", format!("{from} -j SNAT --to-source {to}"));
+        }
     }
 }
