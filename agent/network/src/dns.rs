@@ -330,8 +330,17 @@ mod tests {
         std::fs::write(&resolv_conf, "nameserver 127.7.7.7\n").unwrap();
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
-        let source = source(Names { resolv_conf, ..Names::default() });
-        let served = tokio::spawn(serve_udp(socket, source));
+        let loopback = crate::Network {
+            id: "loopback".to_owned(),
+            name: "loopback".to_owned(),
+            subnet: "127.0.0.0/24".parse().unwrap(),
+            gateway: std::net::Ipv4Addr::LOCALHOST,
+            subnet6: None,
+            pairs: Default::default(),
+            internal: false,
+        };
+        let desired = Desired { networks: vec![loopback], ..Desired::default() };
+        let served = tokio::spawn(serve_udp(socket, source(Names::of(&desired, &resolv_conf))));
 
         let patience = Duration::from_secs(1);
         let greedy = UdpSocket::bind("127.0.0.2:0").await.unwrap();

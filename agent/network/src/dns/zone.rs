@@ -24,8 +24,8 @@ pub(super) struct Zones {
     clients: BTreeMap<IpAddr, Client>,
     /// Those that have IPv6 addresses.
     dual: BTreeMap<NetworkId, Network>,
-    /// The subnets of those without a way out.
-    internal: Vec<IpNet>,
+    /// The subnets of those with a way out.
+    open: Vec<IpNet>,
 }
 
 /// A container that asks.
@@ -57,8 +57,8 @@ impl Zones {
         let mut zones = Self::default();
         let dual = desired.networks.iter().filter(|network| network.subnet6.is_some());
         zones.dual = dual.map(|network| (network.id.clone(), network.clone())).collect();
-        let internal = desired.networks.iter().filter(|network| network.internal);
-        zones.internal = internal.flat_map(Network::gateways).map(|one| one.trunc()).collect();
+        let open = desired.networks.iter().filter(|network| !network.internal);
+        zones.open = open.flat_map(Network::gateways).map(|one| one.trunc()).collect();
         for service in &desired.services {
             for (network, addresses) in endpoints_by_network(service) {
                 let names = zones.by_network.entry(network.clone()).or_default();
@@ -171,8 +171,8 @@ impl Zones {
     pub(super) fn has_way_out(&self, client: IpAddr) -> bool {
         match self.client(client) {
             Some(client) => client.has_way_out,
-            // It comes or goes.
-            None => !self.internal.iter().any(|subnet| subnet.contains(&client.to_canonical())),
+            // It comes or goes, and its network may have gone before its last questions.
+            None => self.open.iter().any(|subnet| subnet.contains(&client.to_canonical())),
         }
     }
 

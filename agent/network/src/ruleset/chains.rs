@@ -45,7 +45,7 @@ pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
 /// container which has gone. So one that leaves begins with a handshake, and carries nothing until the server has agreed, which
 /// a label notes: `assured` comes later, or never. A published port among those that connections leave by takes none midway either. A bare
 /// acknowledgment comes in before, by which a client ends what is left of an old one (RFC 9293, section 3.5.1).
-/// What is invalid is not translated: it would leave under the container's address, or come to the proxy as a broadcast does.
+/// What is invalid or untracked (ICMPv6 of the link) is not translated: it would leave under the container's address, or come to the proxy as a broadcast does.
 pub(super) const CHAINS: &str = r#"
   chain prerouting {
     type nat hook prerouting priority dstnat; policy accept;
@@ -126,7 +126,7 @@ pub(super) const CHAINS: &str = r#"
     FAMILY saddr . FAMILY daddr @same_network accept
     FAMILY daddr @subnets drop
     oifname "OVERLAY_DEVICE" drop
-    FAMILY saddr @subnets ct state invalid drop
+    FAMILY saddr @subnets ct state { invalid, untracked } drop
     FAMILY saddr @subnets ct state new tcp flags & (syn | rst) == 0 reject with tcp reset
     FAMILY saddr @subnets meta l4proto { tcp, udp, sctp, icmp, icmpv6 } accept
     FAMILY saddr @subnets drop

@@ -435,6 +435,7 @@ fn who_is_not_known_on_an_internal_network_has_no_way_out() {
     let zones = Zones::of(&desired);
     let last = |number: usize| desired.networks[number].subnet.hosts().next_back().unwrap().into();
     assert!(!zones.has_way_out(last(0)) && zones.has_way_out(last(1)));
+    assert!(!Zones::of(&Desired::default()).has_way_out(last(0)), "it has left the node");
 }
 
 #[test]

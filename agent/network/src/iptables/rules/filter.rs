@@ -284,7 +284,11 @@ impl Writer<'_> {
         // A network's routes to other nodes are there before its rules.
         self.add(Table::Filter, "NETWORKS", format!("-o {device} -j DROP"));
         // Only what is from containers is left.
-        self.add(Table::Filter, "NETWORKS", "-m conntrack --ctstate INVALID -j DROP".to_owned());
+        self.add(
+            Table::Filter,
+            "NETWORKS",
+            "-m conntrack --ctstate INVALID,UNTRACKED -j DROP".to_owned(),
+        );
         let midway =
             format!("{NO_HANDSHAKE} -m conntrack --ctstate NEW -j REJECT --reject-with tcp-reset");
         self.add(Table::Filter, "NETWORKS", midway);
