@@ -36,6 +36,10 @@ pub struct IdRange {
 }
 
 impl IdRange {
+    /// Those who make user namespaces, and so have all rights there. No container has them: its root could leave a set-user-id
+    /// program of such a number to a login. They come behind those that systemd keeps for containers.
+    pub const OWNERS: Self = Self { uid: 0x7000_0000, gid: 0x7000_0000, count: 0x100_0000 };
+
     /// The host's numbers of a user and a group of the container's.
     pub(crate) fn outside(self, (uid, gid): (u32, u32)) -> (u32, u32) {
         (self.uid.saturating_add(uid), self.gid.saturating_add(gid))

@@ -41,9 +41,12 @@ impl Users {
         etc: &Path,
         can_log_in: impl Fn(&str) -> bool,
     ) -> Result<Self, String> {
+        let any_master = |range| {
+            [range, IdRange::OWNERS].into_iter().find_map(|one| master(one, etc, &can_log_in))
+        };
         let range = match setting {
             None => {
-                if let Some(login) = master(DEFAULT, etc, can_log_in) {
+                if let Some(login) = any_master(DEFAULT) {
                     tracing::warn!(
                         login,
                         "has ids of containers with --userns remapped, and so all rights there"
@@ -62,7 +65,11 @@ impl Users {
         if range.uid == 0 || range.gid == 0 || range.count < 1000 {
             return Err("the ids must leave out 0, and be 1000 at the least".to_owned());
         }
-        if let Some(login) = master(range, etc, can_log_in) {
+        let IdRange { uid: first, count, .. } = IdRange::OWNERS;
+        if range.uid < first + count && first < range.uid.saturating_add(range.count) {
+            return Err(format!("the ids must leave out {first}:{count}, who own the namespaces"));
+        }
+        if let Some(login) = any_master(range) {
             return Err(format!(
                 "{login} can log in on this host and has some of these ids (/etc/passwd, /etc/subuid, /etc/subgid), and so \
                  all rights in containers that have them; take \"default\", or ids of a user without a login shell"

@@ -35,11 +35,11 @@ pub(super) fn owned(namespaces: u64) -> u64 {
 pub(crate) fn make(range: IdRange, namespaces: u64) -> Result<UserNamespace, String> {
     let say = |error: std::io::Error| format!("make a user namespace: {error}");
     let (mut here, there) = UnixStream::pair().map_err(say)?;
-    let owner = any(range);
+    let owners = [IdRange::OWNERS, range].map(any);
     let child = match sys::fork().map_err(say)? {
         Forked::Child => {
             drop(here);
-            be_in_it(there, owner, namespaces)
+            be_in_it(there, owners, namespaces)
         }
         Forked::Parent(pid) => pid,
     };
@@ -52,14 +52,19 @@ pub(crate) fn make(range: IdRange, namespaces: u64) -> Result<UserNamespace, Str
 }
 
 /// The child: one byte for each step that is done, else the step's error as a number.
-fn be_in_it(mut parent: UnixStream, owner: u32, namespaces: u64) -> ! {
+fn be_in_it(mut parent: UnixStream, [owner, spare]: [u32; 2], namespaces: u64) -> ! {
     let tell = |parent: &mut UnixStream, done: nix::Result<()>| {
         let code = done.map_or_else(|error| error as i32, |()| 0);
         if parent.write_all(&code.to_ne_bytes()).is_err() || code != 0 {
             sys::exit_now(1);
         }
     };
-    tell(&mut parent, become_owner(owner).and_then(|()| unshare(CloneFlags::CLONE_NEWUSER)));
+    let owned = match become_owner(owner) {
+        // The agent is in a user namespace itself, which lacks that number.
+        Err(nix::Error::EINVAL) => become_owner(spare),
+        owned => owned,
+    };
+    tell(&mut parent, owned.and_then(|()| unshare(CloneFlags::CLONE_NEWUSER)));
     let mut word = [0];
     if parent.read_exact(&mut word).is_err() {
         sys::exit_now(1);

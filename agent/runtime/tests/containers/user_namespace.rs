@@ -54,10 +54,12 @@ pub(super) fn nobody_can_guess_its_owner(fixture: &Fixture) {
         let mut owner: libc::uid_t = 0;
         // SAFETY: NS_GET_OWNER_UID (ioctl_ns(2)) writes one number there.
         let done = unsafe { libc::ioctl(namespace.as_raw_fd(), 0xb704, &raw mut owner) };
-        assert!(done == 0 && (IDS.uid..IDS.uid + IDS.count).contains(&owner), "{owner}");
+        let IdRange { uid: first, count, .. } = IdRange::OWNERS;
+        assert!(done == 0 && (first..first + count).contains(&owner), "{owner}");
+        assert!(!(IDS.uid..IDS.uid + IDS.count).contains(&owner), "its root can take {owner}");
         owner
     });
-    // By chance, once in 65,536 runs.
+    // By chance, once in 16 million runs.
     assert_ne!(owners[0], owners[1]);
 }
 
