@@ -367,7 +367,8 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         ["images", "files", "logs", "containers"]
             .map(|name| config.data_dir.join(name))
             .into_iter()
-            .chain([config.run_dir.clone()]),
+            // With `--ipc host` containers write there by no mount of theirs.
+            .chain([config.run_dir.clone(), "/dev/shm".into()]),
     );
     Ok(Node::new(Shared {
         id: identity.node,

@@ -1,8 +1,11 @@
 //! Folders of the host's that containers are given. A folder is known by what it is, however a path spells it.
 
 use std::fs;
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+
+use rustix::fs::fstat;
 
 use crate::way::Way;
 
@@ -25,6 +28,18 @@ impl Shared {
         !self.0.is_empty() && identity(folder).is_some_and(|one| self.0.contains(&one))
     }
 
+    /// Those for which [`is_hosts_own`] holds, as this process sees them now.
+    #[must_use]
+    pub fn hosts_own() -> Self {
+        Self::of(HOSTS_OWN)
+    }
+
+    /// Whether a folder that is held is one of them.
+    #[must_use]
+    pub fn holds(&self, folder: impl AsFd) -> bool {
+        fstat(folder).is_ok_and(|found| self.0.contains(&(found.st_dev, found.st_ino)))
+    }
+
     /// Whether a way ends at one of them, or passes through it.
     #[must_use]
     pub fn is_on(&self, way: &Way) -> bool {
@@ -40,11 +55,13 @@ pub fn is_within(path: &Path, folder: &Path) -> bool {
     path.ancestors().find_map(|part| Way::of(part).ok()).is_some_and(|way| folder.is_on(&way))
 }
 
-/// Whether it is one of the folders that are full of the host's own links. Who can write to one has the host anyway.
+/// The folders that are full of the host's own links. Who can write to one has the host anyway.
+const HOSTS_OWN: [&str; 8] = ["/", "/dev", "/etc", "/proc", "/run", "/sys", "/usr", "/var"];
+
+/// Whether a path without links is one of those. It is not walked: a container may have put a link to one in its place since.
 #[must_use]
-pub fn is_hosts_own(folder: &Path) -> bool {
-    const OWN: [&str; 8] = ["/", "/dev", "/etc", "/proc", "/run", "/sys", "/usr", "/var"];
-    folder.canonicalize().is_ok_and(|real| OWN.iter().any(|own| real == Path::new(own)))
+pub fn is_hosts_own(place: &Path) -> bool {
+    HOSTS_OWN.iter().any(|own| place == Path::new(own))
 }
 
 fn identity(path: &Path) -> Option<Identity> {

@@ -51,16 +51,11 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    fn place(&self) -> Option<&Path> {
-        self.way.as_ref().ok().map(|way| &*way.place)
-    }
-
     /// The folder that the container can leave links in by it. The host's own do not count, but parts of them do.
     fn writable_folder(&self) -> Option<PathBuf> {
-        let place = self.place().filter(|_| takes_links(self.mount))?;
-        [place.to_owned(), place.join(&self.mount.subpath)]
-            .into_iter()
-            .find(|one| !is_hosts_own(one))
+        let way = self.way.as_ref().ok().filter(|_| takes_links(self.mount))?;
+        let place = if way.is_magic { way.place.canonicalize().ok()? } else { way.place.clone() };
+        [place.clone(), place.join(&self.mount.subpath)].into_iter().find(|one| !is_hosts_own(one))
     }
 }
 

@@ -186,3 +186,43 @@ fn ones_own_links_lead_on_where_they_have_led_and_within_a_folder() {
     put_link(lab.host(), share.join("app/far/down/in/data"));
     lab.agent.ends(1, &["restart", "-t0", "db"]);
 }
+
+#[test]
+fn a_source_goes_by_no_link_in_the_hosts_shared_memory() {
+    let Some(lab) = Lab::open() else { return };
+    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (link, host) = (format!("{}/cache", folder.path().display()), lab.host());
+    lab.run(&["--ipc=host"], &["ln", "-s", &host.display().to_string(), &link]);
+    let read = lab.run(&[&format!("-v{link}:/cache")], &["cat", "/cache/flag"]);
+    lab.tried("another's link in shared memory", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+/// The links in the host's `/etc` are followed anywhere.
+#[test]
+fn no_folder_passes_for_one_of_the_hosts_own_by_a_link_in_its_place() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["in", "more"]);
+    fs::copy(lab.flag(), share.join("more/flag")).unwrap();
+    symlink("/tmp", share.join("in/more")).unwrap();
+    symlink("/etc", share.join("link")).unwrap();
+    let swap = "while :; do attacker swap /share/in /share/link 1; done";
+    lab.start("other", &[&format!("-v{text}:/share")], &["sh", "-c", swap]);
+    let (outer, inner) = (format!("-v{text}/in:/in:ro"), format!("-v{text}/more:/in/more:ro"));
+    let read = || lab.run(&[&outer, &inner], &["cat", "/tmp/flag"]);
+    let got = (0..3 * lab.starts()).find_map(|_| lab.flag_in(&read().stdout));
+    lab.tried("a link to /etc in a source's place", got);
+    lab.judge();
+}
+
+#[test]
+fn nor_does_a_part_of_the_hosts_root() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["in", "more"]);
+    fs::copy(lab.flag(), share.join("more/flag")).unwrap();
+    lab.run(&[&format!("-v{text}:/share")], &["ln", "-s", "/tmp", "/share/in/more"]);
+    let inner = format!("-v{text}/more:/host{text}/in/more:ro");
+    let read = lab.run(&["-v/:/host:ro", &inner], &["cat", "/tmp/flag"]);
+    lab.tried("a container's link in the host's root", lab.flag_in(&read.stdout));
+    lab.judge();
+}

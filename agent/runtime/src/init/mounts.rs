@@ -272,7 +272,7 @@ fn attach(
     if is_folder {
         // What may be mapped is a volume, and no folder of the host's.
         let has_mounts = options.flags.contains(MsFlags::MS_REC) && !options.map_owners;
-        nesting.add(entry.source().as_deref(), entry.destination(), place, tree, has_mounts)?;
+        nesting.add(entry.destination(), place, tree, has_mounts)?;
     }
     let propagation = options.propagation.unwrap_or(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
     mount(NONE, &by_fd(tree), NONE, propagation, NONE)?;

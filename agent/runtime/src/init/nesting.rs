@@ -15,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, readlinkat, statx};
 use rustix::io::Errno;
 use shoal_files::excerpt::excerpt;
-use shoal_files::shared::is_hosts_own;
+use shoal_files::shared::Shared;
 
 use crate::root::{Root, is_procfs};
 use crate::sys;
@@ -40,6 +40,8 @@ pub(crate) struct Nesting {
     mounted: Vec<(PathBuf, PathBuf)>,
     /// What is mounted in one of them goes to the host as well.
     pub(super) has_shared: bool,
+    /// `/etc` and the like, which have the host's links. What is in their subfolders may be a container's.
+    hosts_own: Shared,
     steps: Cell<usize>,
 }
 
@@ -48,8 +50,8 @@ struct Outer {
     path: PathBuf,
     place: PathBuf,
     tree: OwnedFd,
-    /// No container or image has made its links: it is new, or the host's `/etc` or the like.
-    is_trusted: bool,
+    /// No container or image has made its links.
+    is_new: bool,
     /// Mounts may have come with it: the host's, or the hierarchies of cgroup v1.
     has_mounts: bool,
 }
@@ -62,9 +64,9 @@ pub(super) struct Place {
 }
 
 impl Nesting {
-    /// For mounts at these targets, in this order.
+    /// For mounts at these targets, in this order; made while the root is the host's.
     pub(crate) fn of(targets: impl Iterator<Item = PathBuf>) -> Self {
-        Self { later: targets.collect(), ..Self::default() }
+        Self { later: targets.collect(), hosts_own: Shared::hosts_own(), ..Self::default() }
     }
 
     /// Where a mount goes, and what `open` makes of that: the target. One at the same place is hidden from then on, as when
@@ -104,7 +106,7 @@ impl Nesting {
                 let (folder, name) = shoal_files::split(path);
                 let folder = self.find_place(root, folder)?;
                 // In a mount it may be meant to hide what the link leads to on the host, or did before a rename.
-                if self.around(&folder).is_some_and(|(outer, _)| !outer.is_trusted) {
+                if self.untrusted_around(&folder).is_some() {
                     return Err(error);
                 }
                 (folder.join(name), true)
@@ -215,31 +217,34 @@ impl Nesting {
         innermost_first.find_map(|outer| Some((outer, place.strip_prefix(&outer.place).ok()?)))
     }
 
+    /// The mount that a folder is in, if a container may have left links in that folder.
+    fn untrusted_around(&self, folder: &Path) -> Option<&Outer> {
+        let (outer, rest) = self.around(folder)?;
+        let held = shoal_files::resolve(
+            &outer.tree,
+            &Path::new(".").join(rest),
+            OFlags::PATH,
+            ResolveFlags::NO_SYMLINKS,
+        );
+        (!outer.is_new && !held.is_ok_and(|held| self.hosts_own.holds(held))).then_some(outer)
+    }
+
     /// Notes a tree that has been attached at the place of a path.
     pub(super) fn add(
         &mut self,
-        source: Option<&Path>,
         path: &Path,
         place: PathBuf,
         tree: &OwnedFd,
         has_mounts: bool,
     ) -> io::Result<()> {
-        // That of an image is its name, which may be `dev`.
-        let is_trusted = source.is_some_and(|source| source.is_absolute() && is_hosts_own(source));
         let path = path.to_owned();
-        self.outers.push(Outer { path, place, tree: tree.try_clone()?, is_trusted, has_mounts });
+        self.outers.push(Outer { path, place, tree: tree.try_clone()?, is_new: false, has_mounts });
         Ok(())
     }
 
     /// The same of a new file system.
     pub(super) fn add_own(&mut self, path: &Path, place: PathBuf, tree: OwnedFd, has_mounts: bool) {
-        self.outers.push(Outer {
-            path: path.to_owned(),
-            place,
-            tree,
-            is_trusted: true,
-            has_mounts,
-        });
+        self.outers.push(Outer { path: path.to_owned(), place, tree, is_new: true, has_mounts });
     }
 }
 
@@ -280,8 +285,7 @@ impl Walk<'_> {
         if self.links > MOST_LINKS {
             return Err(Errno::LOOP.into());
         }
-        let outer = self.nesting.around(&self.here).map(|(outer, _)| outer);
-        match outer.filter(|outer| !outer.is_trusted) {
+        match self.nesting.untrusted_around(&self.here) {
             Some(_) if !is_kernels(self.asked) && self.image_has(name, target)? => {}
             Some(outer) => self.bounds.push(outer),
             None if is_kernels(self.asked) => return Err(linked_by_the_image()),

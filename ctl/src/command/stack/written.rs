@@ -30,7 +30,7 @@ impl Written {
         }
         folders.retain(|(path, _)| {
             let is_file = std::fs::metadata(path).is_ok_and(|found| !found.is_dir());
-            !is_file && !is_hosts_own(Path::new(path))
+            !is_file && !std::fs::canonicalize(path).is_ok_and(|real| is_hosts_own(&real))
         });
         Self { folders, project: project(Path::new(compose_file)) }
     }
