@@ -88,6 +88,8 @@ struct Shared {
     detaching: Mutex<BTreeMap<String, JoinHandle<()>>>,
     /// Somebody has changed the rules, and they could not be made anew.
     are_rules_lost: AtomicBool,
+    /// The networks that there are rules for, by their ids.
+    in_force: watch::Sender<BTreeSet<String>>,
     overlay_mtu: OnceCell<u32>,
     flows: Flows,
     taken: watch::Sender<Vec<TakenPort>>,
@@ -164,6 +166,7 @@ impl Engine {
             proxy: Mutex::new(proxy),
             detaching: Mutex::default(),
             are_rules_lost: AtomicBool::new(false),
+            in_force: watch::Sender::default(),
             overlay_mtu: OnceCell::new(),
             flows: Flows::default(),
             taken: watch::Sender::default(),
@@ -208,6 +211,9 @@ impl Engine {
         mut applied: MutexGuard<'_, Applied>,
         desired: Arc<Desired>,
     ) -> Result<ApplyReport, NetworkError> {
+        let networks: BTreeSet<String> =
+            desired.networks.iter().map(|one| one.id.clone()).collect();
+        self.shared.in_force.send_modify(|ids| ids.retain(|id| networks.contains(id)));
         let before = applied.desired.as_ref().map(|before| &before.networks);
         if before != Some(&desired.networks) {
             let had = before.into_iter().flatten().map(|network| network.id.as_str());
@@ -259,6 +265,7 @@ impl Engine {
         self.put_in_force(&mut applied, &views).await?;
         applied.led.follow(&views);
         applied.desired = Some(Arc::clone(&desired));
+        self.shared.in_force.send_replace(networks);
         applied.leads = views.iter().any(|view| !view.balanced.is_empty());
         self.shared.flows.follow(Places::of(&answering, &views));
         self.shared.flows.make_way().await;
@@ -456,6 +463,7 @@ impl Engine {
         let mut applied = self.shared.applied.lock().await;
         self.shared.proxy.lock().await.end().await;
         applied.desired = None;
+        self.shared.in_force.send_replace(BTreeSet::new());
         applied.has_rules = true;
         applied.leads = false;
         let Shared { netlink, names, .. } = &*self.shared;

@@ -63,6 +63,9 @@ pub enum NetworkError {
         "a network here has IPv6, for which this host has no firewall: ip6tables is missing or can't be used; install it (package iptables) or nft (package nftables), and start the agent again"
     )]
     NoIpv6Firewall,
+    /// A container is to get an interface on a network that there are no rules for.
+    #[error("network {0} is not on this node")]
+    NotInForce(String),
     /// A firewall's program is not there.
     #[error(
         "the program {program} is needed for published ports and isolation and can't be run: {source}; install the package {package}"

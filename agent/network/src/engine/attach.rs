@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::Engine;
 use crate::desired::Network;
@@ -13,6 +14,9 @@ use crate::error::NetworkError;
 use crate::record::{self, Recorded};
 use crate::veth::{self, Interface};
 use crate::{link, name};
+
+/// For a network that has just left the node with its last container, and comes back for the next.
+const RETURN: Duration = Duration::from_secs(10);
 
 /// An interface for a container.
 #[derive(Debug, Clone)]
@@ -67,7 +71,7 @@ impl Engine {
     /// stays as it is.
     ///
     /// # Errors
-    /// The kernel refuses, or the rules are gone and stay so; the container has none of the new interfaces then.
+    /// The kernel refuses, or the rules are gone or lack a network, and stay so; the container has none of the new interfaces then.
     pub async fn attach(
         &self,
         container: &str,
@@ -81,6 +85,7 @@ impl Engine {
         if !requests.is_empty() {
             self.require_rules().await?;
         }
+        self.require_networks(requests, RETURN).await?;
         self.settle(container).await;
         let namespace: OwnedFd = fs::File::open(netns).map_err(NetworkError::io(netns))?.into();
         let path = self.record(container);
@@ -94,6 +99,8 @@ impl Engine {
         // Before they are there: an agent that starts anew finds what this one has made.
         fs::write(&path, record::text(&all)).map_err(NetworkError::io(&path))?;
         let attached = self.attach_all(namespace, &plan).await;
+        // One that has gone meanwhile has not found the new interfaces.
+        let attached = attached.and(self.require_networks(requests, Duration::ZERO).await);
         match &attached {
             Ok(()) => {
                 let stays = [plan.kept.as_slice(), plan.new.as_slice()].concat();
@@ -114,6 +121,22 @@ impl Engine {
             }
         }
         attached
+    }
+
+    /// Without rules about its subnet a container would reach everything, and be reached.
+    async fn require_networks(
+        &self,
+        requests: &[AttachRequest],
+        patience: Duration,
+    ) -> Result<(), NetworkError> {
+        let mut in_force = self.shared.in_force.subscribe();
+        for AttachRequest { network, .. } in requests {
+            let is_there = in_force.wait_for(|ids| ids.contains(&network.id));
+            if tokio::time::timeout(patience, is_there).await.is_err() {
+                return Err(NetworkError::NotInForce(network.name.clone()));
+            }
+        }
+        Ok(())
     }
 
     fn plan(&self, container: &str, before: &[Recorded], requests: &[AttachRequest]) -> Plan {

@@ -41,3 +41,22 @@ pub(crate) fn the_first_packet_is_not_lost() {
         engine.remove_all().await.unwrap();
     });
 }
+
+pub(crate) fn none_comes_before_its_networks_rules() {
+    let dir = tempfile::tempdir().unwrap();
+    lab::block_on(async {
+        let engine = lab::engine(FirewallKind::Nftables, dir.path()).await;
+        let desired = Desired { networks: vec![network()], ..Desired::default() };
+        engine.apply(&desired).await.unwrap();
+        engine.apply(&Desired::default()).await.unwrap();
+        let container = lab::idle();
+        let mut attached =
+            Box::pin(lab::attach(&engine, "one", &container, Ipv4Addr::new(10, 64, 0, 9)));
+        let early = tokio::time::timeout(std::time::Duration::from_secs(1), &mut attached).await;
+        assert!(early.is_err(), "it has an interface without rules");
+        engine.apply(&desired).await.unwrap();
+        attached.await;
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
+}

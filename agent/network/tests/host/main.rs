@@ -19,7 +19,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 35] = [
+const TESTS: [(&str, fn()); 36] = [
     ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
     (
         "balancing::services_lead_to_their_endpoints_alike",
@@ -62,6 +62,10 @@ const TESTS: [(&str, fn()); 35] = [
     (
         "forged::no_checksum_is_put_where_a_container_says",
         forged::no_checksum_is_put_where_a_container_says,
+    ),
+    (
+        "attached::none_comes_before_its_networks_rules",
+        attached::none_comes_before_its_networks_rules,
     ),
     ("forged::nor_in_ipv6_that_has_no_socket", forged::nor_in_ipv6_that_has_no_socket),
     (

@@ -24,9 +24,12 @@ impl Writer<'_> {
     /// itself. Others would carry data out of internal networks, and end or slow down what is not theirs.
     pub(super) fn strange_errors(&mut self) {
         let (veths, errors) = (self.veths(), self.chains.named("ERRORS"));
-        let icmp = self.icmp();
+        // Not by ICMP's name: `-p` stops at an Authentication Header, and conntrack does not.
+        for protocol in ["tcp", "udp"] {
+            self.add(Table::Filter, "ERRORS", format!("-p {protocol} -j RETURN"));
+        }
         for chain in ["INPUT", "FORWARD"] {
-            let rule = format!("-i {veths} -p {icmp} -m conntrack --ctstate RELATED -j {errors}");
+            let rule = format!("-i {veths} -m conntrack --ctstate RELATED -j {errors}");
             self.add(Table::Filter, chain, rule);
         }
         let own = bytecode::is_own_error(self.view.family);
