@@ -9,7 +9,7 @@ use std::time::Duration;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{self, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, sendto, setsockopt};
 use nix::{libc, setsockopt_impl, sockopt_impl};
-use rustix::net::{AddressFamily, SocketType};
+use rustix::net::{AddressFamily, SocketType, ipproto};
 use shoal_network::{AttachRequest, Desired, InterfaceSettings, Network};
 
 use crate::lab::{self, FIREWALLS, idle, neighbour, network, reaches, run};
@@ -68,6 +68,16 @@ fn with_strange_option(from: Ipv6Addr, to: Ipv6Addr) -> Vec<u8> {
     [&[0x60, 0, 0, 0, 0, 8, 0, 64][..], &from.octets(), &to.octets(), &options].concat()
 }
 
+/// From the container to the node, with options that do nothing.
+fn with_options(data: &[u8]) -> Vec<u8> {
+    let mut packet = lab::packet(OWN, NODE, [0, 0], &[&[1, 1, 1, 0], data].concat());
+    (packet[0], packet[10], packet[11]) = (0x46, 0, 0);
+    let words = packet[..24].chunks(2).map(|two| u32::from(two[0]) << 8 | u32::from(two[1]));
+    let sum: u32 = words.sum();
+    packet[10..12].copy_from_slice(&(!((sum + (sum >> 16)) as u16)).to_be_bytes());
+    packet
+}
+
 fn counter(file: &str, name: &str) -> u32 {
     let text = std::fs::read_to_string(file).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
@@ -124,16 +134,14 @@ pub(crate) fn no_checksum_is_put_where_a_container_says() {
             let request = AttachRequest { network: network(), address: OWN, mtu: None, settings };
             engine.attach("one", &container, &[request]).await.unwrap();
             if !is_router {
-                // With options that do nothing.
-                let options = [1, 1, 1, 0];
-                let data = [&options[..], &[0, 1, 0x1b, 0x58, 0, 9, 0, 0, b'o']].concat();
-                let mut packet = lab::packet(OWN, NODE, [0, 0], &data);
-                (packet[0], packet[10], packet[11]) = (0x46, 0, 0);
-                let words =
-                    packet[..24].chunks(2).map(|two| u32::from(two[0]) << 8 | u32::from(two[1]));
-                let sum: u32 = words.sum();
-                packet[10..12].copy_from_slice(&(!((sum + (sum >> 16)) as u16)).to_be_bytes());
-                send_unfinished(&container, "eth0", (0x0800, &packet), end_towards(OWN), None);
+                // Whole, and with nothing behind them.
+                let raw = crate::shadowed::raw(Path::new("/proc/thread-self/ns/net"), ipproto::UDP);
+                for data in [&[0, 1, 0x1b, 0x58, 0, 9, 0, 0, b'o'][..], &[]] {
+                    send(&container, "eth0", 0x0800, &with_options(data), end_towards(OWN));
+                }
+                let plain = lab::packet(OWN, NODE, [0, 0], &[0, 1, 0, 9, 0, 8, 0, 0]);
+                send(&container, "eth0", 0x0800, &plain, end_towards(OWN));
+                assert_eq!(lab::receive(&raw).unwrap().0[0], 0x45);
             }
             // Unfinished at its port, and whole.
             for (text, checksum) in [(b'u', Some(22)), (b'w', None)] {

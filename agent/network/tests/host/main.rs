@@ -9,6 +9,7 @@ mod crowded;
 mod flooded;
 mod forged;
 mod guarded;
+mod icmp6;
 mod lab;
 mod published;
 mod shadowed;
@@ -19,7 +20,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 36] = [
+const TESTS: [(&str, fn()); 37] = [
     ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
     (
         "balancing::services_lead_to_their_endpoints_alike",
@@ -100,6 +101,10 @@ const TESTS: [(&str, fn()); 36] = [
     (
         "guarded::nobody_stays_on_a_network_that_has_gone",
         guarded::nobody_stays_on_a_network_that_has_gone,
+    ),
+    (
+        "icmp6::none_leaves_for_a_link_or_about_anothers_flow",
+        icmp6::none_leaves_for_a_link_or_about_anothers_flow,
     ),
     ("guarded::a_host_is_as_it_was", guarded::a_host_is_as_it_was),
     (

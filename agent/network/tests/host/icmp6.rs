@@ -1,0 +1,73 @@
+//! Messages of ICMPv6 (RFC 4443) that no connection of a container's accounts for.
+
+use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::path::Path;
+
+use rustix::net::{AddressFamily, Protocol, SocketType, ipproto};
+use shoal_network::{AttachRequest, Desired, InterfaceSettings, Network};
+
+use crate::lab::{self, FIREWALLS, idle, neighbour, network, reaches};
+
+const OWN: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
+const NODE: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
+const OUTSIDE: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 2);
+const ECHO: u8 = 128;
+/// Of listeners and of neighbours: the kernel tracks none of them.
+const OF_A_LINK: [u8; 8] = [130, 131, 132, 133, 134, 135, 136, 143];
+const MARK: &[u8] = b"the container's.";
+
+fn raw(host: &Path, protocol: Protocol) -> UdpSocket {
+    let open = move || rustix::net::socket(AddressFamily::INET6, SocketType::RAW, Some(protocol));
+    lab::on(host, open).unwrap().into()
+}
+
+/// Behind an Authentication Header (RFC 4302): "port unreachable", of a datagram from outside to the node.
+fn hidden_error(from: Ipv6Addr, ports: [u16; 2]) -> Vec<u8> {
+    let [client, server] = ports.map(u16::to_be_bytes);
+    let header = [1, 4, 0, 0, 0, 0, 0, 0, 0x60, 0, 0, 0, 0, 24, 17, 64];
+    let (outside, node) = (OUTSIDE.octets(), NODE.octets());
+    let mut error = [&header[..], &outside, &node, &client, &server, &[0, 24, 0, 0], MARK].concat();
+    let summed = [&from.octets()[..], &outside, &[0, error.len() as u8, 0, 58], &error].concat();
+    let sum: u32 = summed.chunks(2).map(|two| u32::from(two[0]) << 8 | u32::from(two[1])).sum();
+    error[2..4].copy_from_slice(&(!((sum % 0xffff) as u16)).to_be_bytes());
+    [&[58, 2][..], &[0; 14], &error].concat()
+}
+
+pub(crate) fn none_leaves_for_a_link_or_about_anothers_flow() {
+    let outside = neighbour("up0", "192.0.2");
+    lab::run("ip", &["address", "add", &format!("{NODE}/64"), "dev", "up0", "nodad"]);
+    let address = format!("{OUTSIDE}/64");
+    lab::run_in(&outside, "ip", &["address", "add", &address, "dev", "up0", "nodad"]);
+    let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            let desired = Desired { networks: vec![dual.clone()], ..crate::guarded::desired() };
+            engine.apply(&desired).await.unwrap();
+            let (container, settings) = (idle(), InterfaceSettings::default());
+            let request =
+                AttachRequest { network: dual.clone(), address: OWN, mtu: None, settings };
+            engine.attach("one", &container, &[request]).await.unwrap();
+            assert!(reaches(&container, &OUTSIDE.to_string()), "{kind}");
+            let host = UdpSocket::bind((NODE, 7777)).unwrap();
+            let client = lab::on(&outside, || UdpSocket::bind((OUTSIDE, 0)).unwrap());
+            client.send_to(&[], (NODE, 7777)).unwrap();
+            let port = lab::receive(&host).unwrap().1.port();
+
+            let [hidden, plain] = [ipproto::AH, ipproto::ICMPV6].map(|one| raw(&outside, one));
+            let error = hidden_error(dual.second(OWN).unwrap(), [port, 7777]);
+            raw(&container, ipproto::AH).send_to(&error, (OUTSIDE, 0)).unwrap();
+            let own = raw(&container, ipproto::ICMPV6);
+            for first in OF_A_LINK.into_iter().chain([ECHO]) {
+                own.send_to(&[&[first][..], &[0; 7], MARK].concat(), (OUTSIDE, 0)).unwrap();
+            }
+            let mut messages = std::iter::repeat_with(|| lab::receive(&plain).unwrap().0);
+            assert_eq!(messages.find(|one| one.ends_with(MARK)).unwrap()[0], ECHO, "{kind}");
+            hidden.set_nonblocking(true).unwrap();
+            assert!(hidden.recv(&mut [0]).is_err(), "{kind}: the error has left");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
