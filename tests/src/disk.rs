@@ -10,14 +10,17 @@ use crate::{Mounted, until};
 const SIZE: u64 = 320 << 20;
 
 /// Mounted until it is dropped.
-pub(crate) struct Disk {
+#[derive(Debug)]
+pub struct Disk {
     blocks: PathBuf,
     file_system: String,
     mounted: Mounted,
 }
 
 impl Disk {
-    pub(crate) fn new(file_system: &str, at: &Path) -> Self {
+    /// An empty one, mounted at a folder that is not there yet.
+    #[must_use]
+    pub fn new(file_system: &str, at: &Path) -> Self {
         let blocks = at.with_extension("blocks");
         File::create(&blocks).unwrap().set_len(SIZE).unwrap();
         let made = Command::new(format!("mkfs.{file_system}")).arg(&blocks).output().unwrap();
@@ -35,6 +38,13 @@ impl Disk {
         let mount = || Command::new("mount").args(["-o", options]).args([&blocks, at]).output();
         until("the disk is mounted", || mount().unwrap(), |output| output.status.success());
         Self { blocks, file_system, mounted: Mounted(at.to_owned()) }
+    }
+
+    /// Its block device.
+    #[must_use]
+    pub fn device(&self) -> String {
+        let found = Command::new("findmnt").arg("-noSOURCE").arg(&self.mounted.0).output().unwrap();
+        String::from_utf8(found.stdout).unwrap().trim().to_owned()
     }
 
     /// It comes back with the blocks that it has now. What `end_users` writes is lost.

@@ -6,6 +6,7 @@
 mod agent;
 pub mod builder;
 mod busybox;
+mod cdi;
 pub mod cgroup;
 pub mod client;
 mod disk;
@@ -23,6 +24,8 @@ pub mod writer;
 
 pub use agent::{Agent, Output, firewall};
 pub use busybox::busybox_root;
+pub use cdi::CdiFile;
+pub use disk::Disk;
 pub use host::{Host, Switch};
 pub use managers::{Listed, Managers};
 pub use mounted::Mounted;

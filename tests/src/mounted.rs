@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// What is mounted there is taken away when this is dropped.
+#[derive(Debug)]
 pub struct Mounted(pub PathBuf);
 
 impl Drop for Mounted {

@@ -1,11 +1,11 @@
 //! What a compose file says of a container is so inside it, whatever Swarm leaves out.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::Value;
 use shoal_tests::cgroup::{is_v2, limit, reserves_memory};
-use shoal_tests::{Agent, Managers, skip, turn, until};
+use shoal_tests::{Agent, CdiFile, Managers, skip, turn, until};
 
 fn start() -> Agent {
     let agent = Agent::start();
@@ -90,30 +90,15 @@ impl Drop for Parent {
     }
 }
 
-/// A description of devices where every agent looks for them; gone with the test.
-struct Devices(PathBuf);
-
-impl Devices {
-    fn new() -> Self {
-        let folder = Path::new("/var/run/cdi");
-        fs::create_dir_all(folder).unwrap();
-        let path = folder.join(format!("shoal-test-{}.yaml", std::process::id()));
-        let text = "cdiVersion: 0.6.0\nkind: test.shoal/tpu\ndevices:\n".to_owned();
-        let device = |name: &str, path: &str| {
-            format!(
-                "- name: '{name}'\n  containerEdits: {{env: [TPU{name}=1], deviceNodes: [{{path: /dev/tpu{name}, \
-                 hostPath: {path}}}]}}\n"
-            )
-        };
-        fs::write(&path, text + &device("0", "/dev/zero") + &device("1", "/dev/full")).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for Devices {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-    }
+fn two_devices() -> CdiFile {
+    let text = "cdiVersion: 0.6.0\nkind: test.shoal/tpu\ndevices:\n".to_owned();
+    let device = |name: &str, path: &str| {
+        format!(
+            "- name: '{name}'\n  containerEdits: {{env: [TPU{name}=1], deviceNodes: [{{path: /dev/tpu{name}, \
+             hostPath: {path}}}]}}\n"
+        )
+    };
+    CdiFile::new(&(text + &device("0", "/dev/zero") + &device("1", "/dev/full")))
 }
 
 #[test]
@@ -123,7 +108,7 @@ fn devices_rights_and_names_are_as_the_file_has_them() {
         return;
     }
     let agent = start();
-    let devices = Devices::new();
+    let devices = two_devices();
     let text = "
 x-usual: &usual {image: busybox, command: sleep 1000, stop_grace_period: 0s}
 services:

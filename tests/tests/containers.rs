@@ -14,7 +14,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
-use shoal_tests::{Agent, binary, skip, turn, until};
+use shoal_tests::{Agent, CdiFile, binary, skip, turn, until};
 
 /// An agent with a busybox image.
 fn start() -> Agent {
@@ -566,28 +566,6 @@ fn devices_come_by_the_names_that_vendors_give_them() {
     assert!(unknown.stderr.contains("test.shoal/gpu=0"), "it says which there are: {unknown:#?}");
     assert_eq!(agent.must(&["ps", "-aq"]), "");
     drop(description);
-}
-
-/// A description of devices where every agent looks for them; gone with the test.
-struct CdiFile(std::path::PathBuf, bool);
-
-impl CdiFile {
-    fn new(text: &str) -> Self {
-        let folder = std::path::Path::new("/etc/cdi");
-        let made = fs::create_dir(folder).is_ok();
-        let path = folder.join(format!("shoal-test-{}.json", std::process::id()));
-        fs::write(&path, text).unwrap();
-        Self(path, made)
-    }
-}
-
-impl Drop for CdiFile {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-        if self.1 {
-            let _ = fs::remove_dir("/etc/cdi");
-        }
-    }
 }
 
 #[test]

@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use shoal_proto::v1::{Mount, MountType};
+
+use super::mounts::clean;
 
 /// Later folders go before earlier ones.
 const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
@@ -58,10 +61,27 @@ pub(super) struct DeviceNode {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Bind {
-    pub(super) host_path: PathBuf,
+    pub(super) host_path: String,
     pub(super) container_path: PathBuf,
     #[serde(default)]
     pub(super) options: Vec<String>,
+}
+
+impl Bind {
+    /// As far as it says what the container can write to, and what is hidden from it.
+    pub(super) fn as_mount(&self) -> Mount {
+        let has = |words: &[&str]| self.options.iter().find(|one| words.contains(&one.as_str()));
+        Mount {
+            r#type: MountType::Bind.into(),
+            source: self.host_path.clone(),
+            target: clean(&self.container_path).to_string_lossy().into_owned(),
+            read_only: has(&["ro", "rro"]).is_some(),
+            propagation: has(&["shared", "rshared", "slave", "rslave"])
+                .cloned()
+                .unwrap_or_default(),
+            ..Mount::default()
+        }
+    }
 }
 
 #[derive(Debug, Clone, Deserialize)]

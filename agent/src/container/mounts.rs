@@ -142,7 +142,7 @@ pub(crate) async fn provide_volumes(
                 // What is a part of one is there already.
                 _ if mount.no_copy || !mount.subpath.is_empty() => Filling::Never,
                 // What its root is to own would be the host's root's.
-                _ if has_own_users && source.is_of_host() => Filling::Never,
+                _ if has_own_users && node.volumes.is_of_host(&name) => Filling::Never,
                 true => Filling::New,
                 false => Filling::Begun,
             };
@@ -308,7 +308,7 @@ fn build_one(
             match of_host {
                 // There the container's root would be the host's.
                 Some(_) => options.extend(made_of.restrictions()),
-                None if made_of.is_of_host() => {}
+                None if node.volumes.is_of_host(&name) => {}
                 None => options.push("idmap"),
             }
             let own = node.volumes.path(&name);

@@ -168,7 +168,9 @@ pub(crate) fn build(
     };
     let hostname = shared.as_ref().unwrap_or(&place.hostname);
     let asked = mounts::wanted(spec, image)?;
-    let sources = mounts::made_sources(node, id, &asked, &asked, spec)?;
+    let described: Vec<_> = edits.mounts.iter().map(cdi::Bind::as_mount).collect();
+    let all = [&asked[..], &described].concat();
+    let sources = mounts::made_sources(node, id, &asked, &all, spec)?;
     let mut options = options(spec, image, hostname, &edits, &sources)?;
     options.console_size = console_size;
     check_sysctls(options.sysctls.keys(), &place.namespaces)?;
@@ -182,9 +184,11 @@ pub(crate) fn build(
     let built = mounts::build(node, id, &asked, &sources)?;
     sources.list(id)?;
     mounts.extend(mounts::with_files(built, &place.files));
-    for bind in &edits.mounts {
-        let options: Vec<&str> = bind.options.iter().map(String::as_str).collect();
-        let mount = spec::mount("bind", &bind.host_path, &bind.container_path, &options);
+    for (bind, mount) in edits.mounts.iter().zip(&described) {
+        let way = sources.find(mount)?.ok_or("a device's mount has no source")?;
+        let (source, further) = sources.mounted(mount, way)?;
+        let options: Vec<&str> = bind.options.iter().chain(&further).map(String::as_str).collect();
+        let mount = spec::mount("bind", &source, &bind.container_path, &options);
         mounts.push(mount.map_err(|error| error.to_string())?);
     }
     options.mounts = mounts;

@@ -112,7 +112,9 @@ impl<'a> Sources<'a> {
     /// # Errors
     /// It leads nowhere, or by a link that may be a container's further than that could go itself.
     pub(super) fn find(&self, mount: &Mount) -> Result<Option<Way>, String> {
-        let source = self.of_host.iter().find(|one| one.mount.target == mount.target);
+        // A device's description may have a mount at the same place.
+        let is_it = |one: &Mount| (&one.target, &one.source) == (&mount.target, &mount.source);
+        let source = self.of_host.iter().find(|one| is_it(one.mount));
         let judged = source.map(|source| self.judge(&source.path, source.way.clone()?));
         judged.transpose().map_err(|words| format!("bind mount: {words}"))
     }

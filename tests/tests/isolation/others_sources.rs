@@ -3,6 +3,9 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 
+use serde_json::json;
+use shoal_tests::CdiFile;
+
 use crate::lab::{Lab, put_link};
 
 #[test]
@@ -130,6 +133,27 @@ fn a_link_in_an_overlay_leads_nobody_to_what_users_of_its_own_may_not_read() {
     assert_eq!(linked.code, 0, "{linked:?}");
     let read = lab.run(&[&format!("-v{text}/upper/app/env:/env:ro")], &["cat", "/env"]);
     lab.tried("another's link to what it may not read", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+#[test]
+fn what_a_vendor_mounts_with_a_device_counts_as_any_source() {
+    let Some(lab) = Lab::open() else { return };
+    let (_, text) = lab.share(&["pipes", "app"]);
+    let device = |name: &str, folder: &str| {
+        let mount = json!({"hostPath": format!("{text}/{folder}"), "containerPath": "/d", "options": ["bind"]});
+        json!({"name": name, "containerEdits": {"mounts": [mount]}})
+    };
+    let devices = [device("0", "pipes"), device("1", "app/logs")];
+    let _described =
+        CdiFile::new(&json!({"kind": "test.shoal/npu", "devices": devices}).to_string());
+    let link = ["ln", "-s", &lab.host().display().to_string(), "/d/logs"];
+    assert_eq!(lab.run(&["--device=test.shoal/npu=0"], &link).code, 0);
+    let read = lab.run(&[&format!("-v{text}/pipes/logs:/d")], &["cat", "/d/flag"]);
+    lab.tried("another's link in a vendor's folder", lab.flag_in(&read.stdout));
+    assert_eq!(lab.run(&[&format!("-v{text}/app:/d")], &link).code, 0);
+    let read = lab.run(&["--device=test.shoal/npu=1"], &["cat", "/d/flag"]);
+    lab.tried("another's link to a vendor's source", lab.flag_in(&read.stdout));
     lab.judge();
 }
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::process::Command;
 
 use serde_json::json;
-use shoal_tests::{Mounted, until};
+use shoal_tests::{Disk, Mounted, until};
 
 use crate::lab::{Lab, put_link};
 
@@ -271,6 +271,20 @@ fn an_overlay_of_the_hosts_folders_is_the_hosts_for_a_container_with_users_of_it
     let script = "ls /d; ls /d/private; touch /d/own";
     let done = lab.run(&["--userns", "remapped", "-v", "over:/d"], &["sh", "-c", script]);
     assert!(done.stdout == "private\n" && !share.join("upper/own").exists(), "{done:?}");
+}
+
+#[test]
+fn a_disk_that_the_host_has_mounted_is_the_hosts_for_a_container_with_users_of_its_own() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let place = lab.agent.dir().join("disk");
+    let disk = Disk::new("ext4", &place);
+    fs::set_permissions(&place, PermissionsExt::from_mode(0o777)).unwrap();
+    let device = format!("-odevice={}", disk.device());
+    lab.agent.must(&["volume", "create", "-otype=ext4", &device, "disk"]);
+    let leave = ["sh", "-c", "touch /d/own && chmod u+s /d/own"];
+    let done = lab.run(&["--userns=remapped", "-vdisk:/d"], &leave);
+    assert_eq!(done.code, 0, "{done:?}");
+    assert_ne!(fs::metadata(place.join("own")).unwrap().uid(), 0);
 }
 
 #[test]

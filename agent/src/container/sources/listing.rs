@@ -65,10 +65,10 @@ impl Sources<'_> {
             }
             let mut parts = self.guarded_parts(mount);
             let name = volume(volumes, container, mount);
-            let made_of = name.as_ref().and_then(|name| volumes.source(name).ok());
-            let is_of_host = of_host.is_some() || made_of.is_some_and(|one| one.is_of_host());
+            let is_of_host =
+                || of_host.is_some() || name.as_ref().is_some_and(|name| volumes.is_of_host(name));
             // It is kept from all that its root may not read.
-            parts.extend((self.has_own_users && is_of_host).then(PathBuf::new));
+            parts.extend((self.has_own_users && is_of_host()).then(PathBuf::new));
             let below = PathBuf::from(&mount.subpath);
             let real = |folder: &PathBuf| folder.canonicalize().ok();
             let real: Vec<PathBuf> = match (of_host, name) {

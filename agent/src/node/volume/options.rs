@@ -1,14 +1,16 @@
 //! What a volume's files are: the options that it was made with, in a file beside them, and who may give it others.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use shoal_files::MountTable;
 use shoal_proto::v1::{Mount, VolumeOptions};
 use shoal_proto::volume::{self, Kind, Source};
 
-use super::{VolumeError, Volumes};
+use super::{FILES, VolumeError, Volumes};
 
 const OPTIONS: &str = "options.json";
 
@@ -27,6 +29,24 @@ impl Volumes {
     /// It can't be read what it was made with.
     pub(crate) fn source(&self, name: &str) -> Result<Source, VolumeError> {
         parse(name, &self.recorded(name)?.options)
+    }
+
+    /// Whether its files are the host's too, with the owners that they have there: its folders, or a disk or share that it has
+    /// mounted itself. So they are where that can't be told.
+    pub(crate) fn is_of_host(&self, name: &str) -> bool {
+        let Ok(source) = self.source(name) else { return true };
+        if source.is_private() || source.is_of_host() {
+            return source.is_of_host();
+        }
+        let (Ok(host), Ok(all)) = (MountTable::read(), self.dir.canonicalize()) else {
+            return true;
+        };
+        // Another volume of the same disk is not the host's, nor this one where the agent's folder is seen twice.
+        let is_volume = |place: &PathBuf| {
+            let folder = place.parent().and_then(Path::parent).filter(|_| place.ends_with(FILES));
+            folder.is_some_and(|folder| is_same(folder, &all))
+        };
+        !host.other_places(&all.join(name).join(FILES)).iter().all(is_volume)
     }
 
     /// Where its files are to be seen on the host.
@@ -138,10 +158,13 @@ pub(super) fn parse(name: &str, options: &BTreeMap<String, String>) -> Result<So
     volume::source(options).map_err(wrong)
 }
 
+fn is_same(one: &Path, other: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+    identity(one).is_some_and(|one| Some(one) == identity(other))
+}
+
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     /// A mount with these options, of a folder of the node's.
