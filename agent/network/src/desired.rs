@@ -206,6 +206,11 @@ impl PublishedPort {
         self.host_ip.filter(|ip| !ip.is_unspecified())
     }
 
+    /// Whether no rule leads it on, on any node: it is the loopback's, or has to begin with a header.
+    pub(crate) fn is_the_proxys(&self) -> bool {
+        self.proxy_protocol || self.host_ip.is_some_and(|ip| ip.is_loopback())
+    }
+
     /// Whether nobody else has it of those that go before services. One at another address, or at one while
     /// this is open at all, leaves it the rest.
     pub(crate) fn is_free(&self, own: &BTreeSet<OwnPort>) -> bool {

@@ -2,6 +2,7 @@
 
 mod attach;
 mod found;
+mod holders;
 mod taken;
 mod upkeep;
 
@@ -33,6 +34,7 @@ use crate::view::{Device, Family, Host, View};
 use crate::{crowd, guard, reach, sysctl};
 
 pub use attach::{AttachRequest, InterfaceSettings};
+use holders::Holders;
 use taken::Led;
 pub use taken::TakenPort;
 
@@ -103,6 +105,7 @@ struct Applied {
     overlay: Overlay,
     host: Host,
     led: Led,
+    holders: Holders,
     /// When ports that somebody else had are tried again.
     next_try: Option<Instant>,
     /// None until this engine has put its first state in force: some may be there from before.
@@ -155,6 +158,7 @@ impl Engine {
                 overlay: Overlay::new(&config.state_dir),
                 host: Host::default(),
                 led: Led::open(config.state_dir.join("ports")),
+                holders: Holders::open(config.state_dir.join("holders")),
                 next_try: None,
                 desired: None,
                 next_look: None,
@@ -249,6 +253,9 @@ impl Engine {
         applied.host.first_local_port = sysctl::first_local_port();
         let lacks_port = !ports.is_empty() || applied.host.dns.values().any(Option::is_none);
         applied.next_try = lacks_port.then(|| Instant::now() + TRY);
+        let taken_over = applied.holders.follow(&possible);
+        self.shared.flows.end(taken_over);
+        applied.host.unheard = applied.holders.unheard(&possible);
         let mut views = View::all(&answering, &marks, &applied.host);
         // Without a network there is nothing to reach elsewhere, and nobody to be reached.
         let others = possible.overlay.as_ref().filter(|_| !desired.networks.is_empty());

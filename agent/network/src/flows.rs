@@ -155,6 +155,11 @@ impl Flows {
         }
     }
 
+    /// The containers that had these addresses have ended, though no state has said so.
+    pub(crate) fn end(&self, addresses: BTreeSet<IpAddr>) {
+        self.state().ended.extend(addresses);
+    }
+
     /// What there is of containers is known from now on: nothing is forgotten before.
     pub(crate) fn begin(&self) {
         self.state().is_whole = true;

@@ -84,7 +84,7 @@ struct Part {
     place: &'static str,
 }
 
-const PARTS: [Part; 10] = [
+const PARTS: [Part; 11] = [
     Part { name: "led", head: "set led", kind: "inet_proto . inet_service", place: "LED_PLACE" },
     Part {
         name: "targets",
@@ -116,6 +116,12 @@ const PARTS: [Part; 10] = [
         head: "set at_home",
         kind: "ipv4_addr . ADDRESS",
         place: "AT_HOME_PLACE",
+    },
+    Part {
+        name: "unheard",
+        head: "set unheard",
+        kind: "ipv4_addr . ipv4_addr",
+        place: "UNHEARD_PLACE",
     },
     Part { name: "crowding", head: "set crowding", kind: "ADDRESS", place: "CROWDING_PLACE" },
     Part {
@@ -241,6 +247,7 @@ fn table(names: &Names, view: &View) -> Table {
         published,
         published_at,
         at_home,
+        unheard,
         crowding,
         refused,
         refused_at,
@@ -248,7 +255,7 @@ fn table(names: &Names, view: &View) -> Table {
     let places =
         [&led, &own_ports, &vips, &published, &published_at, &crowding, &refused, &refused_at];
     places.iter().for_each(|part| text.push_str(part.place));
-    let mut homes = Vec::new();
+    let (mut homes, mut newcomers) = (Vec::new(), Vec::new());
     let mut chains = CHAINS.to_owned() + IDLE_PORTS + ARRIVING;
     let (mut from_nodes, mut between_nodes, mut wrapped_by_others) = ("", "", "");
     let (mut told_apart, mut wrapped_in, mut wrapped_out, mut from_hosts) = ("", "", "", "");
@@ -268,6 +275,8 @@ fn table(names: &Names, view: &View) -> Table {
         chains.push_str(OVERLAY);
         if family == Family::V4 {
             chains.push_str(OVERLAY_V4);
+            text.push_str(unheard.place);
+            newcomers.extend(others.unheard.iter().map(|(node, new)| format!("{node} . {new}")));
             between_nodes = if others.are_heard { BETWEEN_NODES } else { NOT_HEARD };
             (wrapped_by_others, from_hosts) = (WRAPPED_BY_OTHERS, FROM_HOSTS);
             (wrapped_in, wrapped_out) = (WRAPPED_IN, WRAPPED_OUT);
@@ -336,6 +345,7 @@ fn table(names: &Names, view: &View) -> Table {
         published,
         published_at,
         homes,
+        newcomers,
         crowding,
         refused,
         refused_at,

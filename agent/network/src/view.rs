@@ -40,7 +40,7 @@ pub(crate) struct View {
     /// Ports of the node that are open and lead nowhere; with no address: at all that the family has.
     pub(crate) refused: BTreeSet<OwnPort>,
     pub(crate) source_ports: SourcePorts,
-    /// The ports of containers here that published ones lead to. By other nodes nothing else is reached from other
+    /// The ports of containers here that the rules lead published ones to. By other nodes nothing else is reached from other
     /// networks. Their rules can't see to that: a container can have its packet's checksum put on the address or the port after
     /// them, and they keep flows whose container here has ended.
     pub(crate) targets: BTreeSet<(IpAddr, Protocol, u16)>,
@@ -66,6 +66,8 @@ pub(crate) struct Host {
     pub(crate) first_local_port: Option<u16>,
     /// Other nodes that do not answer.
     pub(crate) gone: BTreeSet<Ipv4Addr>,
+    /// As [`Others::unheard`].
+    pub(crate) unheard: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
     /// The largest packets that get to other nodes, where that is less than usual.
     pub(crate) narrow: BTreeMap<Ipv4Addr, u32>,
 }
@@ -123,6 +125,8 @@ pub(crate) struct Others {
     pub(crate) marks: Vec<(Ipv4Addr, u32)>,
     /// Which container is on which of them.
     pub(crate) homes: BTreeMap<IpAddr, Ipv4Addr>,
+    /// Silent ones, each with a container here that has come since: what they lead to its address is meant for an earlier one.
+    pub(crate) unheard: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
     /// What they send to containers here is let in. Not while any login may have the port that it comes to.
     pub(crate) are_heard: bool,
 }
@@ -206,6 +210,7 @@ impl View {
                 own: overlay.own,
                 marks: marks.iter().collect(),
                 homes: overlay.routes.iter().filter_map(home).collect(),
+                unheard: host.unheard.clone(),
                 are_heard: true,
             }
         });
@@ -285,7 +290,10 @@ fn targets(
 ) -> BTreeSet<(IpAddr, Protocol, u16)> {
     let mut ports: BTreeMap<&str, Vec<&PublishedPort>> = BTreeMap::new();
     for service in &desired.services {
-        let ingress = service.ports.iter().filter(|port| port.mode == PortMode::Ingress);
+        let ingress = service
+            .ports
+            .iter()
+            .filter(|port| port.mode == PortMode::Ingress && !port.is_the_proxys());
         ports.entry(&service.name).or_default().extend(ingress);
     }
     let mut targets = BTreeSet::new();
@@ -310,9 +318,7 @@ fn published(
     let at = port.host_ip.filter(|ip| !ip.is_unspecified());
     // `0.0.0.0` is every address that IPv4 has, `::` every one of IPv6.
     let is_of_other = port.host_ip.is_some_and(|ip| !family.has(ip));
-    let is_loopback = at.is_some_and(|ip| ip.is_loopback());
-    // The proxy serves what has to begin with a header.
-    if port.published == 0 || port.proxy_protocol || is_of_other || is_loopback {
+    if port.published == 0 || port.is_the_proxys() || is_of_other {
         return None;
     }
     let targets = service.targets(port).into_iter();

@@ -237,8 +237,10 @@ pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "
 pub(super) const BACK_TO_NODES: &str =
     "    iifname \"OVERLAY_DEVICE\" oifname \"OVERLAY_DEVICE\" drop\n";
 
-/// Their own programs reach all containers, by IPv4.
-pub(super) const FROM_HOSTS: &str = "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY saddr @peers FAMILY daddr @subnets accept\n";
+/// Their own programs reach all containers that they can know of, by IPv4.
+pub(super) const FROM_HOSTS: &str = r#"    iifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @unheard drop
+    iifname "OVERLAY_DEVICE" oifname != "ANCHOR" FAMILY saddr @peers FAMILY daddr @subnets accept
+"#;
 
 /// IPv6 asks with multicast packets from the containers' own addresses who has one (RFC 4861). There is
 /// nothing else on the link to a container: by that address it would pass as nobody's.

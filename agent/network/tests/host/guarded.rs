@@ -225,6 +225,97 @@ pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
     }
 }
 
+/// Another node's flows outlive the containers here that have begun them.
+pub(crate) fn no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to() {
+    let other = neighbour("up0", "192.0.2");
+    for (kind, is_loopback) in FIREWALLS.into_iter().zip([true, false]) {
+        let mut desired = with_peer();
+        let port = &mut desired.services[0].ports[0];
+        port.host_ip = is_loopback.then_some(Ipv4Addr::LOCALHOST.into());
+        port.proxy_protocol = !is_loopback;
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let (engine, container) = with_container(kind, dir.path()).await;
+            engine.apply(&desired).await.unwrap();
+            let served = lab::on(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
+            let node = lab::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            for from in [Ipv4Addr::new(10, 99, 0, 7), PEER] {
+                node.send_to(&wrapped(from, 53), (NODE, 2377)).unwrap();
+            }
+            assert_eq!(lab::receive(&served).unwrap().1.ip(), PEER, "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// Its proxy leads to an address for whoever had that before.
+pub(crate) fn a_silent_node_reaches_no_container_that_has_come_since() {
+    let other = neighbour("up0", "192.0.2");
+    let state = |is_silent, id: &str| {
+        let mut desired = with_peer();
+        desired.overlay.as_mut().unwrap().peers.insert(PEER, Peer { port: 2377, is_silent });
+        id.clone_into(&mut desired.containers[0].id);
+        desired
+    };
+    for (kind, first) in FIREWALLS.into_iter().zip([7000, 7100]) {
+        let dir = tempfile::tempdir().unwrap();
+        let (container, node) = (idle(), lab::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap()));
+        let is_let_in = |port| {
+            let served = lab::on(&container, move || UdpSocket::bind((ADDRESS, port)).unwrap());
+            for from in [PEER, ELSEWHERE] {
+                node.send_to(&wrapped(from, port), (NODE, 2377)).unwrap();
+            }
+            lab::receive(&served).unwrap().1.ip() == PEER
+        };
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            engine.apply(&state(false, "one")).await.unwrap();
+            attach(&engine, "one", &container, ADDRESS).await;
+            engine.apply(&state(true, "one")).await.unwrap();
+            assert!(is_let_in(first), "{kind}");
+            engine.apply(&state(true, "next")).await.unwrap();
+            assert!(!is_let_in(first + 1), "{kind}");
+        });
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            engine.apply(&state(true, "next")).await.unwrap();
+            assert!(!is_let_in(first + 2), "{kind}, by the next engine");
+            engine.apply(&state(false, "next")).await.unwrap();
+            assert!(is_let_in(first + 3), "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn flows_end_with_a_container_that_the_next_engine_is_not_told_of() {
+    let _outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    let has_flow = || {
+        let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+        flows.contains(&format!("src={ADDRESS} dst={PEER} "))
+    };
+    lab::block_on(async {
+        let (_engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
+        assert!(reaches(&container, "192.0.2.2") && has_flow());
+    });
+    for (id, stays) in [("one", true), ("next", false)] {
+        lab::block_on(async {
+            let engine = lab::engine(FirewallKind::Nftables, dir.path()).await;
+            let mut desired = desired();
+            engine.apply(&Desired { containers: Vec::new(), ..desired.clone() }).await.unwrap();
+            id.clone_into(&mut desired.containers[0].id);
+            engine.apply(&desired).await.unwrap();
+            assert_eq!(has_flow(), stays, "{id}");
+            if !stays {
+                engine.detach("one").await.unwrap();
+                engine.remove_all().await.unwrap();
+            }
+        });
+    }
+}
+
 /// By a first packet under the address of a host that he wants to reach, or of this one: his answers would pass every firewall.
 pub(crate) fn no_node_chooses_whom_it_answers() {
     let other = neighbour("up0", "192.0.2");

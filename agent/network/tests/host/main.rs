@@ -20,7 +20,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 37] = [
+const TESTS: [(&str, fn()); 40] = [
     ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
     (
         "balancing::services_lead_to_their_endpoints_alike",
@@ -105,6 +105,18 @@ const TESTS: [(&str, fn()); 37] = [
     (
         "icmp6::none_leaves_for_a_link_or_about_anothers_flow",
         icmp6::none_leaves_for_a_link_or_about_anothers_flow,
+    ),
+    (
+        "guarded::no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to",
+        guarded::no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to,
+    ),
+    (
+        "guarded::a_silent_node_reaches_no_container_that_has_come_since",
+        guarded::a_silent_node_reaches_no_container_that_has_come_since,
+    ),
+    (
+        "guarded::flows_end_with_a_container_that_the_next_engine_is_not_told_of",
+        guarded::flows_end_with_a_container_that_the_next_engine_is_not_told_of,
     ),
     ("guarded::a_host_is_as_it_was", guarded::a_host_is_as_it_was),
     (

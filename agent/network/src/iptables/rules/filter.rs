@@ -338,6 +338,9 @@ impl Writer<'_> {
             format!("-s {subnet} -d {subnet} -j ACCEPT")
         });
         let view = self.view;
+        for (node, newcomer) in others.unheard.iter().filter(|_| view.family == Family::V4) {
+            self.add(Table::Filter, "PASSED", format!("-s {node} -d {newcomer} -j DROP"));
+        }
         for (at, protocol, port) in &view.targets {
             let rule = format!("-d {at} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");
             self.add(Table::Filter, "PASSED", rule);

@@ -131,6 +131,7 @@ fn a_port_that_leads_nowhere_refuses_in_the_words_of_its_protocol() {
 fn others(home: IpAddr) -> Others {
     let node = |last: u8| Ipv4Addr::new(192, 0, 2, last);
     Others {
+        unheard: Default::default(),
         are_heard: true,
         own: node(11),
         marks: vec![(node(12), overlay::MARK | 1), (node(13), overlay::MARK | 2)],
