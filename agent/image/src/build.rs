@@ -176,7 +176,7 @@ impl ImageStore {
                 platform,
                 contexts: Arc::clone(&contexts),
                 images: Arc::clone(&images),
-                logins: logins.clone(),
+                logins: logins.for_strangers(),
                 reach: reach.clone(),
                 ssh: Arc::new(ssh.clone()),
                 report: report.clone(),

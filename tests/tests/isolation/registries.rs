@@ -78,3 +78,35 @@ fn a_layers_extended_headers_are_not_collected_without_bound() {
         assert!(refused.stderr.contains("more than any file needs"), "{refused:?}");
     }
 }
+
+/// What listens on the loopback may be a container of his, at a published port.
+#[test]
+fn a_registry_that_a_dockerfile_names_points_to_nothing_else_of_the_nodes() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let _registry = serve(&lab, 6000, |head| match head {
+        _ if head.contains("/number/") => {
+            (401, "WWW-Authenticate: Bearer realm=\"http://127.0.0.1:6001/token\"")
+        }
+        _ if head.contains("/name/") => {
+            (401, "WWW-Authenticate: Bearer realm=\"http://localhost:6001/token\"")
+        }
+        _ if head.contains("/moved/") => (307, "Location: http://127.0.0.1:6001/kept"),
+        _ => (200, "Content-Length: 0"),
+    });
+    let service = serve(&lab, 6001, |_| (404, "Content-Length: 0"));
+    let (context, text) = lab.share(&[""]);
+    let asks = |image: &str| {
+        fs::write(context.join("Dockerfile"), format!("FROM {image}")).unwrap();
+        assert_ne!(lab.ctl(&["build", &text]).code, 0);
+        service.try_iter().count() > 0
+    };
+    for host in ["localhost", "127.0.0.1"] {
+        for repository in ["number", "name", "moved"] {
+            assert!(!asks(&format!("{host}:6000/{repository}")), "{host}, {repository}");
+        }
+    }
+    fs::create_dir_all(lab.agent.docker_config()).unwrap();
+    let logins = json!({"auths": {"localhost:6000": {"auth": "YW5uOnBhc3M="}}});
+    fs::write(lab.agent.docker_config().join("config.json"), logins.to_string()).unwrap();
+    assert!(asks("localhost:6000/name"));
+}

@@ -20,7 +20,7 @@ use reqwest::{Method, StatusCode, Url};
 
 use super::auth::Authorization;
 use super::config::{Trust, is_loopback};
-use super::reach::{Apart, Reach};
+use super::reach::{Apart, Reach, Standing};
 use super::upload::Part;
 use super::{RegistryError, tls};
 
@@ -77,7 +77,9 @@ pub(super) struct Client {
     put_at: Option<PathBuf>,
     registry: reqwest::Client,
     others: reqwest::Client,
+    /// Of the others.
     reach: Reach,
+    standing: Standing,
 }
 
 impl Client {
@@ -88,11 +90,16 @@ impl Client {
         put_at: Option<PathBuf>,
         trust: &Trust,
         apart: Apart,
+        standing: Standing,
     ) -> Result<Self, RegistryError> {
-        let reach = Reach::new(host, apart);
+        let own = Reach::new(host, Arc::clone(&apart));
+        let reach = match standing {
+            Standing::VouchedFor => own.clone(),
+            Standing::Strange => Reach::from_afar(apart),
+        };
         // This node's certificate is for the registry alone.
         let others = Trust { own: None, ..trust.clone() };
-        let build = |builder: reqwest::ClientBuilder| {
+        let build = |builder: reqwest::ClientBuilder, reach: &Reach| {
             // A proxy's loopback is not ours.
             let builder = if is_loopback(name) { builder.no_proxy() } else { builder };
             builder
@@ -105,9 +112,10 @@ impl Client {
             host: host.into(),
             port: Url::parse(&format!("https://{name}")).ok().and_then(|url| url.port()),
             put_at,
-            registry: build(builder(trust)?),
-            others: build(builder(&others)?),
+            registry: build(builder(trust)?, &own),
+            others: build(builder(&others)?, &reach),
             reach,
+            standing,
         })
     }
 
@@ -123,6 +131,7 @@ impl Client {
             registry: client.clone(),
             others: client,
             reach: Reach::new(name, Arc::new(|_| false)),
+            standing: Standing::VouchedFor,
         })
     }
 
@@ -175,10 +184,11 @@ impl Client {
         ask: &Ask<'_>,
     ) -> Result<reqwest::Response, RegistryError> {
         let host = url.host_str().unwrap_or_default();
-        if host != &*self.host || authorization.is_none() {
+        let is_own = authorization.is_some() && self.is_registry(url);
+        let is_beside = host == &*self.host && self.standing == Standing::VouchedFor;
+        if !is_own && (!is_beside || authorization.is_none()) {
             self.reach.check(host).map_err(|near| self.near(near.0))?;
         }
-        let is_own = authorization.is_some() && self.is_registry(url);
         let client = if is_own { &self.registry } else { &self.others };
         let mut request = client.request(ask.method.clone(), url.clone());
         if let Some(authorization) = authorization {
@@ -324,7 +334,14 @@ mod tests {
     #[test]
     fn the_nodes_certificate_is_for_one_port() {
         for (name, own) in [("a.test", ""), ("a.test:443", ""), ("a.test:5443", ":5443")] {
-            let client = Client::new(name, "a.test", None, &Trust::default(), Arc::new(|_| false));
+            let client = Client::new(
+                name,
+                "a.test",
+                None,
+                &Trust::default(),
+                Arc::new(|_| false),
+                Standing::VouchedFor,
+            );
             let client = client.unwrap();
             for port in ["", ":5443", ":8443"] {
                 let url = Url::parse(&format!("https://a.test{port}/token")).unwrap();
@@ -339,9 +356,15 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let port = listener.local_addr().unwrap().port();
-        let client =
-            Client::new("192.0.2.1", "192.0.2.1", None, &Trust::default(), Arc::new(|_| false))
-                .unwrap();
+        let client = Client::new(
+            "192.0.2.1",
+            "192.0.2.1",
+            None,
+            &Trust::default(),
+            Arc::new(|_| false),
+            Standing::VouchedFor,
+        )
+        .unwrap();
         for host in ["127.0.0.1", "localhost", "0x7f.1", "[::ffff:127.0.0.1]", "0"] {
             let url = Url::parse(&format!("http://{host}:{port}/?key=SECRET")).unwrap();
             let error =

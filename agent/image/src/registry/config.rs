@@ -80,6 +80,12 @@ impl RegistryConfig {
         self.hosts.get(host).cloned().unwrap_or_default()
     }
 
+    /// Whether the operator has said something of it.
+    pub(super) fn knows(&self, host: &str) -> bool {
+        let mut mirrors = self.hosts.values().flat_map(|one| &one.mirrors);
+        self.hosts.contains_key(host) || mirrors.any(|mirror| mirror.host() == host)
+    }
+
     /// Where a registry is reached that has no address.
     pub(super) fn socket(&self, host: &str) -> Option<&Path> {
         self.socket.as_deref().filter(|_| host == CLUSTER)

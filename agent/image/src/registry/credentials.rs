@@ -25,11 +25,20 @@ impl fmt::Debug for Credentials {
 /// Credentials by the registry that they are for, called as in image names. Each goes to that registry,
 /// to the token service that it names, and to nobody else.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct Logins(BTreeMap<String, Credentials>);
+pub struct Logins {
+    by_registry: BTreeMap<String, Credentials>,
+    /// The registries that are asked may be of a stranger's choice.
+    pub(super) is_for_strangers: bool,
+}
 
 impl Logins {
     pub(super) fn at(&self, registry: &str) -> Option<&Credentials> {
-        self.0.get(registry)
+        self.by_registry.get(registry)
+    }
+
+    /// The same for names that anybody may have chosen, as a Dockerfile's and its base images'.
+    pub(crate) fn for_strangers(&self) -> Self {
+        Self { is_for_strangers: true, ..self.clone() }
     }
 }
 
@@ -40,7 +49,7 @@ impl FromIterator<(String, Credentials)> for Logins {
         for (registry, credentials) in logins {
             all.entry(registry).or_insert(credentials);
         }
-        Self(all)
+        Self { by_registry: all, is_for_strangers: false }
     }
 }
 

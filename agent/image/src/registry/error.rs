@@ -117,7 +117,7 @@ fn place(put_at: &Option<PathBuf>) -> String {
 
 impl RegistryError {
     /// Why a registry may not point to what is near this node.
-    pub(super) const NEAR: &'static str = "which is this machine, on its own link or a container: only a registry that is there too may do that";
+    pub(super) const NEAR: &'static str = "which is this machine, on its own link or a container: only a registry that is there too may do that, and in a build only one with a login or settings";
 
     /// Sorts what the HTTP client met.
     pub(super) fn transport(host: &str, put_at: Option<PathBuf>, error: &reqwest::Error) -> Self {

@@ -138,6 +138,7 @@ mod tests {
                 None,
                 &Trust::default(),
                 std::sync::Arc::new(|_| false),
+                super::super::reach::Standing::VouchedFor,
             )
             .unwrap(),
             scopes: Vec::new(),

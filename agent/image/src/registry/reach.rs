@@ -25,6 +25,15 @@ pub(crate) struct Reach(Arc<Settings>);
 /// Whether an address is a container's that strangers don't reach.
 pub(crate) type Apart = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
+/// Whose choice a registry is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Standing {
+    /// The operator's.
+    VouchedFor,
+    /// Anybody's. On the loopback it may be his own container, at a published port: it counts as far away.
+    Strange,
+}
+
 /// Who reaches an address. A registry points to nothing that is nearer than it is itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Nearness {
@@ -51,6 +60,11 @@ impl Reach {
     /// For a registry, and what it points to.
     pub(crate) fn new(registry: &str, apart: Apart) -> Self {
         Self::with(Some(registry.to_owned()), apart)
+    }
+
+    /// For what a registry points to that counts as far away, wherever it is.
+    pub(super) fn from_afar(apart: Apart) -> Self {
+        Self::new("", apart)
     }
 
     /// For what people name who may be anybody, as Dockerfiles do. This node's own addresses are as near then as its

@@ -11,7 +11,7 @@ use super::auth::Authorization;
 use super::client::Client;
 use super::config::{RegistryConfig, Trust, address, is_loopback};
 use super::credentials::{Credentials, Logins};
-use super::reach::Apart;
+use super::reach::{Apart, Standing};
 use super::{Mirror, RegistryError, Session};
 use crate::reference::Reference;
 use crate::signature::{self, PublicKey};
@@ -27,7 +27,7 @@ const LEFT_ALONE: Duration = Duration::from_secs(60);
 pub(crate) struct Registries {
     config: RegistryConfig,
     /// By host.
-    clients: Mutex<HashMap<String, (Files, Client)>>,
+    clients: Mutex<HashMap<(String, Standing), (Files, Client)>>,
     /// When mirrors were found to be away.
     failed: Mutex<HashMap<String, Instant>>,
     /// Known once the node has its network.
@@ -114,10 +114,13 @@ impl Registries {
             url.map_err(|error| RegistryError::address(host, error))
         };
         let base_url = base(schemes[0])?;
+        let is_vouched_for =
+            !logins.is_for_strangers || logins.at(host).is_some() || self.config.knows(host);
+        let standing = if is_vouched_for { Standing::VouchedFor } else { Standing::Strange };
         let mut session = Session {
             host: host.to_owned(),
             repository: repository.to_owned(),
-            client: self.client(host, &base_url, &trust)?,
+            client: self.client(host, standing, &base_url, &trust)?,
             base: base_url,
             credentials: logins.at(host).cloned(),
             scopes,
@@ -141,14 +144,21 @@ impl Registries {
         Err(over_tls.unwrap_or(RegistryError::Refused { host: host.to_owned() }))
     }
 
-    fn client(&self, host: &str, base: &Url, trust: &Trust) -> Result<Client, RegistryError> {
+    fn client(
+        &self,
+        host: &str,
+        standing: Standing,
+        base: &Url,
+        trust: &Trust,
+    ) -> Result<Client, RegistryError> {
         let stat = |path: &PathBuf| {
             let metadata = path.metadata().ok()?;
             Some((metadata.modified().ok()?, metadata.len()))
         };
         let files: Files = trust.files().map(|path| (path.clone(), stat(path))).collect();
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, client)) = clients.get(host).filter(|(known, _)| *known == files) {
+        let key = (host.to_owned(), standing);
+        if let Some((_, client)) = clients.get(&key).filter(|(known, _)| *known == files) {
             return Ok(client.clone());
         }
         let address = base.host_str().unwrap_or_default();
@@ -156,12 +166,12 @@ impl Registries {
         let apart = Arc::new(move |address| known.get().is_some_and(|apart| apart(address)));
         let client = match self.config.socket(host) {
             Some(socket) => Client::at_socket(host, socket)?,
-            None => Client::new(host, address, self.config.ca_place(host), trust, apart)?,
+            None => Client::new(host, address, self.config.ca_place(host), trust, apart, standing)?,
         };
         if clients.len() >= MAX_CLIENTS {
             clients.clear();
         }
-        clients.insert(host.to_owned(), (files, client.clone()));
+        clients.insert(key, (files, client.clone()));
         Ok(client)
     }
 }
