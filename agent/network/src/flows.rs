@@ -160,6 +160,16 @@ impl Flows {
         self.state().ended.extend(addresses);
     }
 
+    /// Nothing is sent from these addresses any more. One that no state has now may have begun flows since it left the last.
+    pub(crate) fn detached<'a>(&self, addresses: impl Iterator<Item = &'a IpAddr>) {
+        let mut state = self.state();
+        let State { places, ended, is_whole, .. } = &mut *state;
+        ended.extend(addresses.filter(|one| *is_whole && !places.containers.contains(one)));
+        if !ended.is_empty() {
+            self.shared.wake.notify_one();
+        }
+    }
+
     /// What there is of containers is known from now on: nothing is forgotten before.
     pub(crate) fn begin(&self) {
         self.state().is_whole = true;

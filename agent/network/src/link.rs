@@ -276,6 +276,15 @@ pub(crate) async fn delete(handle: &Handle, device: &str) -> Result<(), NetworkE
     }
 }
 
+/// Fine when it is not there.
+pub(crate) async fn take_down(handle: &Handle, device: &str) -> Result<(), NetworkError> {
+    let Ok(index) = if_nametoindex(device) else { return Ok(()) };
+    match handle.link().set(LinkUnspec::new_with_index(index).down().build()).execute().await {
+        Err(_) if if_nametoindex(device).is_err() => Ok(()),
+        other => other.map_err(NetworkError::netlink(format!("take {device} down"))),
+    }
+}
+
 /// Names of all devices by their index.
 pub(crate) async fn devices(handle: &Handle) -> Result<Vec<(u32, String)>, NetworkError> {
     let mut found = Vec::new();

@@ -68,3 +68,8 @@ pub fn hardware_address(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [0x02, 0x42, a, b, c, d]
 }
+
+/// The hardware address that a node's wrapped frames are from, as rules spell it.
+pub(crate) fn sender(node: Ipv4Addr) -> String {
+    hardware_address(node).map(|byte| format!("{byte:02x}")).join(":")
+}

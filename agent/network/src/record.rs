@@ -1,5 +1,7 @@
 //! What is kept of a container's interfaces, so that an agent that starts anew can take them away and
-//! others can be added beside them: one line for each, `OUTER INNER NETWORK`.
+//! others can be added beside them: one line for each, `OUTER INNER NETWORK ADDRESS…`.
+
+use std::net::IpAddr;
 
 /// One interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -10,19 +12,26 @@ pub(crate) struct Recorded {
     pub(crate) inner: String,
     /// Id of the network that it leads to.
     pub(crate) network: String,
+    /// The container's, of both families.
+    pub(crate) addresses: Vec<IpAddr>,
 }
 
 pub(crate) fn parse(text: &str) -> Vec<Recorded> {
     let line = |line: &str| {
         let mut words = line.split(' ').map(str::to_owned);
         let mut next = || words.next().unwrap_or_default();
-        Recorded { outer: next(), inner: next(), network: next() }
+        let (outer, inner, network) = (next(), next(), next());
+        let addresses = words.filter_map(|word| word.parse().ok()).collect();
+        Recorded { outer, inner, network, addresses }
     };
     text.lines().map(line).collect()
 }
 
 pub(crate) fn text(interfaces: &[Recorded]) -> String {
-    let line = |one: &Recorded| format!("{} {} {}\n", one.outer, one.inner, one.network);
+    let line = |one: &Recorded| {
+        let addresses: String = one.addresses.iter().map(|address| format!(" {address}")).collect();
+        format!("{} {} {}{addresses}\n", one.outer, one.inner, one.network)
+    };
     interfaces.iter().map(line).collect()
 }
 
@@ -49,6 +58,7 @@ mod tests {
             outer: outer.to_owned(),
             inner: inner.to_owned(),
             network: "n".to_owned(),
+            addresses: ["10.0.0.2", "fd00::2"].map(|text| text.parse().unwrap()).into(),
         };
         let all = [one("a", "eth0"), one("b", "eth2")];
         assert_eq!(parse(&text(&all)), all);

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::masquerade::{AGREED, SourcePorts};
-use crate::name::{Names, hardware_address};
+use crate::name::{Names, sender};
 use crate::overlay;
 use crate::view::{Device, Family, Others, Range, View};
 use balance::Balance;
@@ -120,7 +120,7 @@ const PARTS: [Part; 11] = [
     Part {
         name: "unheard",
         head: "set unheard",
-        kind: "ipv4_addr . ipv4_addr",
+        kind: "ether_addr . ADDRESS",
         place: "UNHEARD_PLACE",
     },
     Part { name: "crowding", head: "set crowding", kind: "ADDRESS", place: "CROWDING_PLACE" },
@@ -275,14 +275,15 @@ fn table(names: &Names, view: &View) -> Table {
         chains.push_str(OVERLAY);
         if family == Family::V4 {
             chains.push_str(OVERLAY_V4);
-            text.push_str(unheard.place);
-            newcomers.extend(others.unheard.iter().map(|(node, new)| format!("{node} . {new}")));
             between_nodes = if others.are_heard { BETWEEN_NODES } else { NOT_HEARD };
             (wrapped_by_others, from_hosts) = (WRAPPED_BY_OTHERS, FROM_HOSTS);
             (wrapped_in, wrapped_out) = (WRAPPED_IN, WRAPPED_OUT);
         }
         told_apart = TOLD_APART;
         from_nodes = FROM_NODES;
+        text.push_str(unheard.place);
+        let by_sender = |(node, new): &_| format!("{} . {new}", sender(*node));
+        newcomers.extend(others.unheard.iter().map(by_sender));
         text.push_str(targets.place);
         own_address = others.own.to_string();
     }
@@ -445,10 +446,8 @@ fn closed(text: &mut String, devices: &[Device]) -> &'static str {
 fn nodes(text: &mut String, others: &Others, place: &str) -> Vec<String> {
     let peers: Vec<String> = others.marks.iter().map(|(peer, _)| peer.to_string()).collect();
     let by_sender = |value: fn(u32) -> String| -> Vec<String> {
-        let element = |(peer, mark): &(Ipv4Addr, u32)| {
-            let mac = hardware_address(*peer).map(|byte| format!("{byte:02x}"));
-            format!("{} : {}", mac.join(":"), value(*mark))
-        };
+        let element =
+            |(peer, mark): &(Ipv4Addr, u32)| format!("{} : {}", sender(*peer), value(*mark));
         others.marks.iter().map(element).collect()
     };
     set(text, "set peers", "ipv4_addr", &peers);

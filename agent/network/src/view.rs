@@ -67,7 +67,7 @@ pub(crate) struct Host {
     /// Other nodes that do not answer.
     pub(crate) gone: BTreeSet<Ipv4Addr>,
     /// As [`Others::unheard`].
-    pub(crate) unheard: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
+    pub(crate) unheard: BTreeSet<(Ipv4Addr, IpAddr)>,
     /// The largest packets that get to other nodes, where that is less than usual.
     pub(crate) narrow: BTreeMap<Ipv4Addr, u32>,
 }
@@ -126,7 +126,7 @@ pub(crate) struct Others {
     /// Which container is on which of them.
     pub(crate) homes: BTreeMap<IpAddr, Ipv4Addr>,
     /// Silent ones, each with a container here that has come since: what they lead to its address is meant for an earlier one.
-    pub(crate) unheard: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
+    pub(crate) unheard: BTreeSet<(Ipv4Addr, IpAddr)>,
     /// What they send to containers here is let in. Not while any login may have the port that it comes to.
     pub(crate) are_heard: bool,
 }
@@ -210,7 +210,7 @@ impl View {
                 own: overlay.own,
                 marks: marks.iter().collect(),
                 homes: overlay.routes.iter().filter_map(home).collect(),
-                unheard: host.unheard.clone(),
+                unheard: host.unheard.iter().filter(|(_, one)| family.has(*one)).copied().collect(),
                 are_heard: true,
             }
         });

@@ -157,6 +157,7 @@ impl Engine {
                         record::free_name(plan.kept.iter().chain(&plan.new), &asked)
                     }),
                     network: network.id.clone(),
+                    addresses: network.both(request.address).collect(),
                 };
                 plan.new.push(made.clone());
                 made
@@ -201,7 +202,8 @@ impl Engine {
     }
 
     /// Takes a container's interfaces away; fine when it has none. The kernel takes tens of
-    /// milliseconds to let go of a device, which happens after the return.
+    /// milliseconds to let go of a device, which happens after the return. They carry nothing by then: a socket of the container's
+    /// may live on in another, and begin flows that the next holder of its address would get.
     ///
     /// # Errors
     /// The record of them can't be read.
@@ -212,6 +214,13 @@ impl Engine {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(source) => return Err(NetworkError::Io { path, source }),
         };
+        let interfaces = record::parse(&record);
+        for device in &interfaces {
+            if let Err(error) = link::take_down(&self.shared.netlink, &device.outer).await {
+                tracing::warn!(container.id = container, %error, "an interface is up until it is gone");
+            }
+        }
+        self.shared.flows.detached(interfaces.iter().flat_map(|one| &one.addresses));
         let mut detaching = self.shared.detaching.lock().await;
         detaching.retain(|_, work| !work.is_finished());
         if detaching.contains_key(container) {
@@ -220,7 +229,7 @@ impl Engine {
         let netlink = self.shared.netlink.clone();
         let id = container.to_owned();
         let work = tokio::spawn(async move {
-            for device in record::parse(&record) {
+            for device in interfaces {
                 if let Err(error) = link::delete(&netlink, &device.outer).await {
                     tracing::warn!(container.id = id, %error, "an interface stays");
                     return;

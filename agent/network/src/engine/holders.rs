@@ -62,14 +62,11 @@ impl Holders {
     }
 
     /// Silent nodes, each with an address here that has got its holder since. Their rules and their proxy may lead there for the one before.
-    pub(super) fn unheard(&self, desired: &Desired) -> BTreeSet<(Ipv4Addr, Ipv4Addr)> {
+    pub(super) fn unheard(&self, desired: &Desired) -> BTreeSet<(Ipv4Addr, IpAddr)> {
         let now = held(desired, |network| network.id != Network::OWN);
         let mut unheard = BTreeSet::new();
         for (node, known) in &self.kept.heard {
-            unheard.extend(now.difference(known).filter_map(|(address, _)| match address {
-                IpAddr::V4(address) => Some((*node, *address)),
-                IpAddr::V6(_) => None,
-            }));
+            unheard.extend(now.difference(known).map(|(address, _)| (*node, *address)));
         }
         unheard
     }

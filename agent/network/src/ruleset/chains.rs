@@ -234,13 +234,13 @@ pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "
 "#;
 
 /// No node has a reason to begin something by this one with a third, or with himself: he would answer it to any host.
-pub(super) const BACK_TO_NODES: &str =
-    "    iifname \"OVERLAY_DEVICE\" oifname \"OVERLAY_DEVICE\" drop\n";
-
-/// Their own programs reach all containers that they can know of, by IPv4.
-pub(super) const FROM_HOSTS: &str = r#"    iifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @unheard drop
-    iifname "OVERLAY_DEVICE" oifname != "ANCHOR" FAMILY saddr @peers FAMILY daddr @subnets accept
+/// Nor with a container that it can't know of: it means an earlier one.
+pub(super) const BACK_TO_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname "OVERLAY_DEVICE" drop
+    iifname "OVERLAY_DEVICE" ether saddr . FAMILY daddr @unheard drop
 "#;
+
+/// Their own programs reach all containers, by IPv4.
+pub(super) const FROM_HOSTS: &str = "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY saddr @peers FAMILY daddr @subnets accept\n";
 
 /// IPv6 asks with multicast packets from the containers' own addresses who has one (RFC 4861). There is
 /// nothing else on the link to a container: by that address it would pass as nobody's.

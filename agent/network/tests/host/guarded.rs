@@ -160,7 +160,8 @@ fn wrapped_by(node: Ipv4Addr, kind: u16, packet: &[u8]) -> Vec<u8> {
 
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
-/// A container there.
+const THIRD: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 3);
+/// A container on the second.
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 77);
 
 /// With that other node, and a published port that leads to the container's UDP port 53.
@@ -252,9 +253,13 @@ pub(crate) fn no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to() {
 /// Its proxy leads to an address for whoever had that before.
 pub(crate) fn a_silent_node_reaches_no_container_that_has_come_since() {
     let other = neighbour("up0", "192.0.2");
+    let last = Ipv4Addr::new(10, 64, 0, 78);
     let state = |is_silent, id: &str| {
         let mut desired = with_peer();
-        desired.overlay.as_mut().unwrap().peers.insert(PEER, Peer { port: 2377, is_silent });
+        let Overlay { peers, routes, .. } = desired.overlay.as_mut().unwrap();
+        peers.insert(THIRD, peers[&PEER]);
+        peers.insert(PEER, Peer { port: 2377, is_silent });
+        routes.insert(last, THIRD);
         id.clone_into(&mut desired.containers[0].id);
         desired
     };
@@ -263,10 +268,11 @@ pub(crate) fn a_silent_node_reaches_no_container_that_has_come_since() {
         let (container, node) = (idle(), lab::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap()));
         let is_let_in = |port| {
             let served = lab::on(&container, move || UdpSocket::bind((ADDRESS, port)).unwrap());
-            for from in [PEER, ELSEWHERE] {
-                node.send_to(&wrapped(from, port), (NODE, 2377)).unwrap();
+            let packet = |from| lab::packet(from, ADDRESS, [0, 0], &datagram(port));
+            for (by, from) in [(PEER, PEER), (PEER, ELSEWHERE), (THIRD, last)] {
+                node.send_to(&wrapped_by(by, 0x0800, &packet(from)), (NODE, 2377)).unwrap();
             }
-            lab::receive(&served).unwrap().1.ip() == PEER
+            lab::receive(&served).unwrap().1.ip() != last
         };
         lab::block_on(async {
             let engine = lab::engine(kind, dir.path()).await;
@@ -287,6 +293,32 @@ pub(crate) fn a_silent_node_reaches_no_container_that_has_come_since() {
             engine.remove_all().await.unwrap();
         });
     }
+}
+
+/// Its sockets may live on in another container.
+pub(crate) fn no_flow_is_left_of_what_a_container_sends_at_its_end() {
+    let _outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    let flows = || {
+        let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+        flows.matches(&format!("src={ADDRESS} dst={PEER} ")).count()
+    };
+    lab::block_on(async {
+        let (engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
+        engine.settled();
+        let socket = lab::on(&container, || UdpSocket::bind("0.0.0.0:5353").unwrap());
+        assert!(reaches(&container, "192.0.2.2"));
+        // The managers have taken it away while it runs.
+        engine.apply(&Desired { containers: Vec::new(), ..desired() }).await.unwrap();
+        until("its flows are forgotten", flows, |count| *count == 0).await;
+        socket.send_to(&[], (PEER, 7000)).unwrap();
+        engine.detach("one").await.unwrap();
+        let _ = socket.send_to(&[], (PEER, 7001));
+        let all = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+        assert!(!all.contains("dport=7001 "), "{all}");
+        until("the later one is too", flows, |count| *count == 0).await;
+        engine.remove_all().await.unwrap();
+    });
 }
 
 pub(crate) fn flows_end_with_a_container_that_the_next_engine_is_not_told_of() {

@@ -20,7 +20,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 40] = [
+const TESTS: [(&str, fn()); 41] = [
     ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
     (
         "balancing::services_lead_to_their_endpoints_alike",
@@ -117,6 +117,10 @@ const TESTS: [(&str, fn()); 40] = [
     (
         "guarded::flows_end_with_a_container_that_the_next_engine_is_not_told_of",
         guarded::flows_end_with_a_container_that_the_next_engine_is_not_told_of,
+    ),
+    (
+        "guarded::no_flow_is_left_of_what_a_container_sends_at_its_end",
+        guarded::no_flow_is_left_of_what_a_container_sends_at_its_end,
     ),
     ("guarded::a_host_is_as_it_was", guarded::a_host_is_as_it_was),
     (

@@ -5,6 +5,7 @@ use crate::desired::Protocol;
 use crate::iptables::bytecode;
 use crate::iptables::chains::Table;
 use crate::masquerade::AGREED;
+use crate::name::sender;
 use crate::overlay;
 use crate::view::{Device, Family, Others, Range};
 
@@ -334,13 +335,14 @@ impl Writer<'_> {
         let (device, anchor) = (self.names.overlay(), self.names.anchor());
         let passed = self.chains.named("PASSED");
         self.add(Table::Filter, "NETWORKS", format!("-i {device} ! -o {anchor} -j {passed}"));
+        for (node, newcomer) in &others.unheard {
+            let rule = format!("-d {newcomer} -m mac --mac-source {} -j DROP", sender(*node));
+            self.add(Table::Filter, "PASSED", rule);
+        }
         self.each(Table::Filter, "PASSED", |Range { subnet, .. }| {
             format!("-s {subnet} -d {subnet} -j ACCEPT")
         });
         let view = self.view;
-        for (node, newcomer) in others.unheard.iter().filter(|_| view.family == Family::V4) {
-            self.add(Table::Filter, "PASSED", format!("-s {node} -d {newcomer} -j DROP"));
-        }
         for (at, protocol, port) in &view.targets {
             let rule = format!("-d {at} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");
             self.add(Table::Filter, "PASSED", rule);

@@ -8,7 +8,7 @@ use crate::desired::Protocol;
 use crate::iptables::balance;
 use crate::iptables::chains::Table;
 use crate::masquerade::SourcePorts;
-use crate::name::hardware_address;
+use crate::name::sender;
 use crate::overlay;
 use crate::view::{Family, Front, Others, Range};
 
@@ -29,8 +29,7 @@ impl Writer<'_> {
             }
         }
         for (peer, mark) in &others.marks {
-            let [a, b, c, d, e, f] = hardware_address(*peer);
-            let mac = format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}");
+            let mac = sender(*peer);
             let sender = format!("-m mac --mac-source {mac}");
             let rule = format!("{sender} -j CONNMARK --set-mark {mark:#x}");
             self.add(Table::Mangle, "ARRIVING", rule);
