@@ -49,6 +49,11 @@ impl Foreign {
         Self { named: named.collect(), trusted: self.trusted.clone() }
     }
 
+    /// Those that no agent here may have listed, as far as they are there; without links.
+    pub(crate) fn named(&self) -> Vec<PathBuf> {
+        self.named.iter().filter_map(|folder| folder.canonicalize().ok()).collect()
+    }
+
     /// For what a compose file names, whose path is absolute; none: it is standard input.
     pub(crate) fn of_project(compose_file: Option<PathBuf>) -> Self {
         let real = compose_file.as_ref().and_then(|file| file.canonicalize().ok());

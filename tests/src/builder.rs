@@ -72,7 +72,7 @@ pub fn build(
         inode: found.ino(),
         path: context.display().to_string(),
     };
-    spec.context = Some(BuildContext { source: Some(Source::Folder(held)) });
+    spec.context = Some(BuildContext { source: Some(Source::Folder(held)), written: Vec::new() });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut built = Built::default();

@@ -1,7 +1,9 @@
 //! Builds, for whoever has the socket.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -95,7 +97,10 @@ fn context(
         Some(Source::Folder(HeldFile { descriptor, device, inode, path })) => {
             let Some(peer) = peer else { return Err(refused(&BuildError::NotHeld(path))) };
             let held = PathBuf::from(format!("/proc/{peer}/fd/{descriptor}"));
-            Context::Held { path: held, device, inode, name: path, written: node.written.all() }
+            let mut written = node.written.all();
+            let named = context.written.into_iter().map(OsString::from_vec);
+            written.folders.extend(named.map(PathBuf::from));
+            Context::Held { path: held, device, inode, name: path, written }
         }
         Some(Source::Sent(_)) => Context::Archive(coming.archive(name)),
         Some(Source::Listed(folder)) => {

@@ -12828,6 +12828,10 @@ impl ::prost::Name for ContextArchive {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildContext {
+    /// Folders that containers write to, on whatever node, besides those that the agent knows: absolute, and without links.
+    /// No link leads out of one that lies in `folder`.
+    #[prost(bytes = "vec", repeated, tag = "6")]
+    pub written: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     #[prost(oneof = "build_context::Source", tags = "1, 2, 3, 4, 5")]
     pub source: ::core::option::Option<build_context::Source>,
 }

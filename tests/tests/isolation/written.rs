@@ -251,6 +251,21 @@ fn a_build_follows_no_link_out_of_a_part_of_its_context_that_a_container_has_had
     lab.judge();
 }
 
+/// As a task of another node has left it, on a server's file system.
+#[test]
+fn nor_out_of_one_that_the_compose_file_alone_tells_of() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["app/src"]);
+    fs::copy(lab.flag(), share.join("app/private")).unwrap();
+    symlink("../private", share.join("app/src/page")).unwrap();
+    fs::write(share.join("app/Dockerfile"), format!("FROM {}\nCOPY src/page /", lab.plain()))
+        .unwrap();
+    let file = "services: {web: {build: app, volumes: ['./app/src:/src']}}";
+    fs::write(share.join("compose.yml"), file).unwrap();
+    let refused = lab.ctl(&["stack", "deploy", "-f", &format!("{text}/compose.yml"), "app"]);
+    assert!(refused.stderr.contains("src/page leads out of a folder"), "{refused:?}");
+}
+
 #[test]
 fn no_link_leads_to_a_mount_of_the_hosts_that_a_volume_leaves_out() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };

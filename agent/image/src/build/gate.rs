@@ -170,7 +170,10 @@ impl Way {
         let found = self.reach.find(host).await.map_err(say)?;
         let addresses: Vec<SocketAddr> =
             found.iter().map(|address| SocketAddr::new(address.ip(), port)).collect();
-        TcpStream::connect(&addresses[..]).await.map_err(say)
+        let server = TcpStream::connect(&addresses[..]).await.map_err(say)?;
+        let peer = server.peer_addr().map_err(say)?;
+        self.reach.check_peer(Some(peer)).map_err(|near| near.to_string())?;
+        Ok(server)
     }
 }
 

@@ -33,6 +33,7 @@ async fn follow(client: &Client, url: &Url, reach: &Reach) -> Result<Response, S
         reach.check(at.host_str().unwrap_or_default()).map_err(|near| near.to_string())?;
         let response = client.get(at.clone()).send().await;
         let response = response.map_err(|error| reason(&error.without_url()))?;
+        reach.check_peer(response.remote_addr()).map_err(|near| near.to_string())?;
         let location = response.headers().get(LOCATION).filter(|_| is_redirect(&response));
         let Some(location) = location else { return Ok(response) };
         let next = at.join(&String::from_utf8_lossy(location.as_bytes()));

@@ -208,7 +208,12 @@ impl Client {
         loop {
             // Also for a head that comes byte by byte.
             match tokio::time::timeout(CONNECT + SILENCE, &mut sending).await {
-                Ok(answer) => return answer.map_err(|error| self.failed(error)),
+                Ok(Ok(answer)) => {
+                    let peer = answer.remote_addr().filter(|_| !is_own);
+                    self.reach.check_peer(peer).map_err(|near| self.near(near.0))?;
+                    return Ok(answer);
+                }
+                Ok(Err(error)) => return Err(self.failed(error)),
                 // The answer comes when all has gone.
                 Err(_) if ask.sent() >= sent + SLOWEST => sent = ask.sent(),
                 Err(_) => return Err(self.silent()),

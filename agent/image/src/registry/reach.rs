@@ -90,6 +90,15 @@ impl Reach {
         }
     }
 
+    /// May who has taken a connection be listened to? His network may have come to the node since his address was judged.
+    pub(crate) fn check_peer(&self, peer: Option<SocketAddr>) -> Result<(), Near> {
+        let is_apart = |peer: &IpAddr| (self.0.apart)(peer.to_canonical());
+        // The operator's proxy may be a container.
+        let is_refused = self.0.proxies.is_empty() && self.nearest() < Nearness::Apart;
+        let peer = peer.map(|peer| peer.ip()).filter(|peer| is_refused && is_apart(peer));
+        peer.map_or(Ok(()), |peer| Err(Near(peer.to_string())))
+    }
+
     /// The addresses of a host, without a port.
     ///
     /// # Errors
@@ -198,6 +207,15 @@ fn is_near(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn who_has_taken_a_connection_is_judged_once_more() {
+        let apart = Arc::new(|address: IpAddr| address.to_string() == "10.65.0.9");
+        let (furthest, proxies) = Default::default();
+        let reach = Reach(Arc::new(Settings { registry: None, furthest, proxies, apart }));
+        let peer = |text: &str| reach.check_peer(text.parse().ok());
+        assert!(peer("10.65.0.9:80").is_err() && peer("192.0.2.1:80").is_ok());
+    }
 
     #[test]
     fn localhost_is_one_address() {

@@ -64,6 +64,8 @@ pub(in crate::command) struct Held {
     pub(super) path: PathBuf,
     /// What is left out of it, where that is not in its own `.dockerignore`.
     pub(super) ignore: Option<String>,
+    /// As [`Foreign::named`].
+    pub(super) written: Vec<PathBuf>,
 }
 
 impl Held {
@@ -74,7 +76,7 @@ impl Held {
             }
             _ => anyhow!("can't read the folder {}: {error}", path.display()),
         })?;
-        Ok(Self { folder, path: path.to_owned(), ignore: None })
+        Ok(Self { folder, path: path.to_owned(), ignore: None, written: foreign.named() })
     }
 
     /// It as what that Dockerfile is about.
@@ -137,7 +139,13 @@ impl Source {
             Self::Address(address) => Wire::Url(address.clone()),
             Self::Image(image) => Wire::Image(image.clone()),
         };
-        Ok(BuildContext { source: Some(source) })
+        let written = match self {
+            Self::Folder(held) if !sent => held.written.as_slice(),
+            _ => &[],
+        };
+        let written =
+            written.iter().map(|path| path.as_os_str().as_encoded_bytes().to_vec().into());
+        Ok(BuildContext { source: Some(source), written: written.collect() })
     }
 }
 
