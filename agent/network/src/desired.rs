@@ -256,6 +256,20 @@ impl Desired {
         own.map(PublishedPort::place).collect()
     }
 
+    /// Those of the containers here, of both families; each with its container, and the one of IPv4 that it goes with.
+    pub(crate) fn own_addresses(&self) -> Vec<(&Container, Ipv4Addr, IpAddr)> {
+        let networks: BTreeMap<&str, &Network> =
+            self.networks.iter().map(|network| (network.id.as_str(), network)).collect();
+        let mut all = Vec::new();
+        for container in &self.containers {
+            for Attachment { network, address, .. } in &container.attachments {
+                let both = networks.get(network.as_str()).map(|network| network.both(*address));
+                all.extend(both.into_iter().flatten().map(|one| (container, *address, one)));
+            }
+        }
+        all
+    }
+
     /// The container that goes before a service that publishes the same port.
     pub(crate) fn publisher_here(&self, port: &PublishedPort) -> Option<String> {
         let wanted = [(port.protocol, port.published, None), port.place()];

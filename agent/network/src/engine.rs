@@ -3,7 +3,9 @@
 mod attach;
 mod found;
 mod holders;
+mod kept;
 mod taken;
+mod unheard;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +14,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use ipnet::IpNet;
 use rtnetlink::Handle;
@@ -35,8 +37,10 @@ use crate::{crowd, guard, reach, sysctl};
 
 pub use attach::{AttachRequest, InterfaceSettings};
 use holders::Holders;
+use kept::Kept;
 use taken::Led;
 pub use taken::TakenPort;
+use unheard::History;
 
 /// Until a port that somebody else has is tried again.
 const TRY: Duration = Duration::from_secs(10);
@@ -106,6 +110,7 @@ struct Applied {
     host: Host,
     led: Led,
     holders: Holders,
+    history: Kept<History>,
     /// When ports that somebody else had are tried again.
     next_try: Option<Instant>,
     /// None until this engine has put its first state in force: some may be there from before.
@@ -159,6 +164,7 @@ impl Engine {
                 host: Host::default(),
                 led: Led::open(config.state_dir.join("ports")),
                 holders: Holders::open(config.state_dir.join("holders")),
+                history: Kept::open(config.state_dir.join("history")),
                 next_try: None,
                 desired: None,
                 next_look: None,
@@ -255,7 +261,9 @@ impl Engine {
         applied.next_try = lacks_port.then(|| Instant::now() + TRY);
         let taken_over = applied.holders.follow(&possible);
         self.shared.flows.end(taken_over);
-        applied.host.unheard = applied.holders.unheard(&possible);
+        let history = applied.history.get().followed_by(&possible, SystemTime::now());
+        applied.host.unheard = history.unheard(&possible);
+        applied.history.set(history);
         let mut views = View::all(&answering, &marks, &applied.host);
         // Without a network there is nothing to reach elsewhere, and nobody to be reached.
         let others = possible.overlay.as_ref().filter(|_| !desired.networks.is_empty());

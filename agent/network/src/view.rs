@@ -125,7 +125,7 @@ pub(crate) struct Others {
     pub(crate) marks: Vec<(Ipv4Addr, u32)>,
     /// Which container is on which of them.
     pub(crate) homes: BTreeMap<IpAddr, Ipv4Addr>,
-    /// Silent ones, each with a container here that has come since: what they lead to its address is meant for an earlier one.
+    /// Silent ones, each with an address here that they may still lead another service's clients to.
     pub(crate) unheard: BTreeSet<(Ipv4Addr, IpAddr)>,
     /// What they send to containers here is let in. Not while any login may have the port that it comes to.
     pub(crate) are_heard: bool,

@@ -234,7 +234,7 @@ pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "
 "#;
 
 /// No node has a reason to begin something by this one with a third, or with himself: he would answer it to any host.
-/// Nor with a container that it can't know of: it means an earlier one.
+/// Nor with a container that it takes for an earlier one.
 pub(super) const BACK_TO_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname "OVERLAY_DEVICE" drop
     iifname "OVERLAY_DEVICE" ether saddr . FAMILY daddr @unheard drop
 "#;

@@ -251,7 +251,7 @@ pub(crate) fn no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to() {
 }
 
 /// Its proxy leads to an address for whoever had that before.
-pub(crate) fn a_silent_node_reaches_no_container_that_has_come_since() {
+pub(crate) fn a_silent_node_reaches_no_other_service_at_an_endpoints_address() {
     let other = neighbour("up0", "192.0.2");
     let last = Ipv4Addr::new(10, 64, 0, 78);
     let state = |is_silent, id: &str| {
@@ -260,7 +260,10 @@ pub(crate) fn a_silent_node_reaches_no_container_that_has_come_since() {
         peers.insert(THIRD, peers[&PEER]);
         peers.insert(PEER, Peer { port: 2377, is_silent });
         routes.insert(last, THIRD);
-        id.clone_into(&mut desired.containers[0].id);
+        id.clone_into(&mut desired.containers[0].service);
+        let addresses = [(network().id, ADDRESS)].into();
+        let endpoint = (id == "names").then(|| Endpoint { addresses, ..Endpoint::default() });
+        desired.services[0].endpoints.extend(endpoint);
         desired
     };
     for (kind, first) in FIREWALLS.into_iter().zip([7000, 7100]) {
@@ -276,9 +279,9 @@ pub(crate) fn a_silent_node_reaches_no_container_that_has_come_since() {
         };
         lab::block_on(async {
             let engine = lab::engine(kind, dir.path()).await;
-            engine.apply(&state(false, "one")).await.unwrap();
+            engine.apply(&state(false, "names")).await.unwrap();
             attach(&engine, "one", &container, ADDRESS).await;
-            engine.apply(&state(true, "one")).await.unwrap();
+            engine.apply(&state(true, "names")).await.unwrap();
             assert!(is_let_in(first), "{kind}");
             engine.apply(&state(true, "next")).await.unwrap();
             assert!(!is_let_in(first + 1), "{kind}");

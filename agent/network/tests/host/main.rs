@@ -111,8 +111,8 @@ const TESTS: [(&str, fn()); 41] = [
         guarded::no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to,
     ),
     (
-        "guarded::a_silent_node_reaches_no_container_that_has_come_since",
-        guarded::a_silent_node_reaches_no_container_that_has_come_since,
+        "guarded::a_silent_node_reaches_no_other_service_at_an_endpoints_address",
+        guarded::a_silent_node_reaches_no_other_service_at_an_endpoints_address,
     ),
     (
         "guarded::flows_end_with_a_container_that_the_next_engine_is_not_told_of",
