@@ -105,6 +105,9 @@ fn a_registry_that_a_dockerfile_names_points_to_nothing_else_of_the_nodes() {
             assert!(!asks(&format!("{host}:6000/{repository}")), "{host}, {repository}");
         }
     }
+    let at_usual_port = serve(&lab, 80, |_| (404, "Content-Length: 0"));
+    assert!(!asks("localhost:80/own"));
+    assert!(at_usual_port.try_iter().any(|head| head.contains("/own/manifests/")));
     fs::create_dir_all(lab.agent.docker_config()).unwrap();
     let logins = json!({"auths": {"localhost:6000": {"auth": "YW5uOnBhc3M="}}});
     fs::write(lab.agent.docker_config().join("config.json"), logins.to_string()).unwrap();

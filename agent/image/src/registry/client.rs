@@ -71,7 +71,7 @@ pub(super) struct Client {
     name: Arc<str>,
     /// The registry's host, as in its URLs.
     host: Arc<str>,
-    /// Its port; none for that of HTTPS.
+    /// Its port; none for the usual one.
     port: Option<u16>,
     /// Where the certificate of its authority belongs.
     put_at: Option<PathBuf>,
@@ -110,7 +110,8 @@ impl Client {
         Ok(Self {
             name: name.into(),
             host: host.into(),
-            port: Url::parse(&format!("https://{name}")).ok().and_then(|url| url.port()),
+            // A scheme without a usual port, which would be left out.
+            port: Url::parse(&format!("registry://{name}")).ok().and_then(|url| url.port()),
             put_at,
             registry: build(builder(trust)?, &own),
             others: build(builder(&others)?, &reach),
@@ -174,7 +175,8 @@ impl Client {
 
     /// Another port of its host is another server, which may trust this node's certificate too.
     fn is_registry(&self, url: &Url) -> bool {
-        url.host_str() == Some(&self.host) && url.port() == self.port
+        let port = if self.port.is_some() { url.port_or_known_default() } else { url.port() };
+        url.host_str() == Some(&self.host) && port == self.port
     }
 
     async fn send_once(
