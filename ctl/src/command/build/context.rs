@@ -143,8 +143,7 @@ impl Source {
             Self::Folder(held) if !sent => held.written.as_slice(),
             _ => &[],
         };
-        let written =
-            written.iter().map(|path| path.as_os_str().as_encoded_bytes().to_vec().into());
+        let written = written.iter().map(|path| path.as_os_str().as_encoded_bytes().to_vec());
         Ok(BuildContext { source: Some(source), written: written.collect() })
     }
 }
