@@ -14,10 +14,10 @@ use crate::overlay;
 use crate::view::{Device, Family, Others, Range, View};
 use balance::Balance;
 use chains::{
-    ARRIVING, BACK_TO_NODES, BETWEEN_NODES, CHAINS, FROM_HOSTS, FROM_NODES, IDLE_PORTS, NEIGHBOURS,
-    NO_IPV6, NOT_FOR_THE_HOST, NOT_HEARD, NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, SENT_BY_A_PROGRAM,
-    STRANGE_ERRORS, STRANGERS, TOLD_APART, UNSPECIFIED, WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS,
-    WRAPPED_BY_PROGRAMS, WRAPPED_IN, WRAPPED_OUT,
+    ARRIVING, AUTHENTICATED, BACK_TO_NODES, BETWEEN_NODES, CHAINS, FROM_HOSTS, FROM_NODES,
+    IDLE_PORTS, NEIGHBOURS, NO_IPV6, NOT_FOR_THE_HOST, NOT_HEARD, NOT_LINK_LOCAL, OVERLAY,
+    OVERLAY_V4, SENT_BY_A_PROGRAM, STRANGE_ERRORS, STRANGERS, TOLD_APART, UNSPECIFIED,
+    WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS, WRAPPED_BY_PROGRAMS, WRAPPED_IN, WRAPPED_OUT,
 };
 
 /// The rules of a table for each family of addresses.
@@ -287,9 +287,9 @@ fn table(names: &Names, view: &View) -> Table {
         text.push_str(targets.place);
         own_address = others.own.to_string();
     }
-    let (neighbours, no_address) = match family {
-        Family::V4 => ("", UNSPECIFIED),
-        Family::V6 => (NEIGHBOURS, NOT_LINK_LOCAL),
+    let (neighbours, no_address, authenticated) = match family {
+        Family::V4 => ("", UNSPECIFIED, ""),
+        Family::V6 => (NEIGHBOURS, NOT_LINK_LOCAL, AUTHENTICATED),
     };
     let chains = chains
         .replace("    STRANGERS\n", strangers)
@@ -303,6 +303,7 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("    TOLD_APART\n", told_apart)
         .replace("    WRAPPED_IN\n", wrapped_in)
         .replace("    WRAPPED_OUT\n", wrapped_out)
+        .replace("    AUTHENTICATED\n", authenticated)
         .replace("    NEIGHBOURS\n", neighbours)
         .replace("    BETWEEN_NODES\n", between_nodes)
         .replace("    WITHOUT_NAMES\n", &without_names(view))

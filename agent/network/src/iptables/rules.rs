@@ -43,6 +43,9 @@ impl Rules {
             writer.strangers();
             return writer.rules;
         }
+        if view.family == Family::V6 {
+            writer.authenticated();
+        }
         writer.strange_errors();
         writer.input();
         writer.idle_ports();

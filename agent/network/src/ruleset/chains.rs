@@ -46,6 +46,9 @@ pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
 /// a label notes: `assured` comes later, or never. A published port among those that connections leave by takes none midway either. A bare
 /// acknowledgment comes in before, by which a client ends what is left of an old one (RFC 9293, section 3.5.1).
 /// What is invalid or untracked (ICMPv6 of the link) is not translated: it would leave under the container's address, or come to the proxy as a broadcast does.
+///
+/// Where two flows would look the same, the kernel moves the second to any port, a published one too, whose clients it then gets.
+/// So no program of the node's is masqueraded, by which it could meet its own flows at will, and none is moved to a published port.
 pub(super) const CHAINS: &str = r#"
   chain prerouting {
     type nat hook prerouting priority dstnat; policy accept;
@@ -63,7 +66,12 @@ pub(super) const CHAINS: &str = r#"
     FAMILY saddr . FAMILY daddr @own snat FAMILY to FAMILY saddr map @gateway_of
     FAMILY saddr @subnets FAMILY daddr != @subnets goto leaving
   }
+  chain moved_ports {
+    type filter hook postrouting priority srcnat + 1; policy accept;
+    ct status & (snat | confirmed) == snat SENT_BY_A_PROGRAM meta l4proto . th sport @led drop
+  }
   chain leaving {
+    SENT_BY_A_PROGRAM return
     FAMILY saddr . udp sport @own_ports masquerade to :udp sport
     jump source_ports
     masquerade
@@ -253,6 +261,7 @@ pub(super) const NEIGHBOURS: &str = "    \
 pub(super) const ARRIVING: &str = r#"
   chain arriving {
     type filter hook prerouting priority raw; policy accept;
+    AUTHENTICATED
     iifname "VETHS" goto own_senders
     WRAPPED_IN
     TOLD_APART
@@ -262,6 +271,10 @@ pub(super) const ARRIVING: &str = r#"
     NO_ADDRESSfib saddr . iif oif missing drop
   }
 "#;
+/// Conntrack reads past IPv6's Authentication Header (RFC 4302), and rules do not: such a packet would begin a flow that none has seen.
+/// What the host's own IPsec unpacks is tracked then.
+pub(super) const AUTHENTICATED: &str = "    meta l4proto ah iifname \"VETHS\" notrack
+    meta l4proto ah fib daddr type local notrack\n";
 /// What other nodes have wrapped. They send it to the address that they know this one by; behind a translation it comes
 /// to another. No node sends IPv4's options: a container has had its checksum put on the header's length then, after the rules there,
 /// which have seen other bytes as its ports.

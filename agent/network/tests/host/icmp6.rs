@@ -66,6 +66,15 @@ pub(crate) fn none_leaves_for_a_link_or_about_anothers_flow() {
             assert_eq!(messages.find(|one| one.ends_with(MARK)).unwrap()[0], ECHO, "{kind}");
             hidden.set_nonblocking(true).unwrap();
             assert!(hidden.recv(&mut [0]).is_err(), "{kind}: the error has left");
+            // Nor does anybody begin a flow behind that header.
+            let datagram = [&[17, 2][..], &[0; 14], &[0, 1, 0x1e, 0x62, 0, 8, 0, 0]].concat();
+            std::fs::write("/proc/sys/net/netfilter/nf_conntrack_checksum", "0").unwrap();
+            for from in [&container, &outside] {
+                raw(from, ipproto::AH).send_to(&datagram, (NODE, 0)).unwrap();
+                assert!(reaches(from, &NODE.to_string()));
+            }
+            let flows = std::fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+            assert!(!flows.contains("dport=7778 "), "{kind}: {flows}");
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });

@@ -20,7 +20,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 41] = [
+const TESTS: [(&str, fn()); 42] = [
     ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
     (
         "balancing::services_lead_to_their_endpoints_alike",
@@ -121,6 +121,10 @@ const TESTS: [(&str, fn()); 41] = [
     (
         "guarded::no_flow_is_left_of_what_a_container_sends_at_its_end",
         guarded::no_flow_is_left_of_what_a_container_sends_at_its_end,
+    ),
+    (
+        "shadowed::no_program_of_the_nodes_is_moved_to_a_published_port",
+        shadowed::no_program_of_the_nodes_is_moved_to_a_published_port,
     ),
     ("guarded::a_host_is_as_it_was", guarded::a_host_is_as_it_was),
     (

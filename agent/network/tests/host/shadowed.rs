@@ -111,6 +111,37 @@ pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
     }
 }
 
+/// The kernel moves a flow that meets another to any port; a rule of the test's says to which.
+pub(crate) fn no_program_of_the_nodes_is_moved_to_a_published_port() {
+    let outside = neighbour("up0", "192.0.2");
+    let moves = "table ip moves { chain out { type nat hook postrouting priority 99; udp sport 7001 snat to :5060; }; }";
+    lab::run("nft", &[moves]);
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            engine.apply(&publishing(&[5060])).await.unwrap();
+            let (server, client) = (idle(), socket(&outside, 0));
+            attach(&engine, "server", &server, SERVER).await;
+            let to = ("192.0.2.2", client.local_addr().unwrap().port());
+            UdpSocket::bind((network().gateway, 0)).unwrap().send_to(&[], to).unwrap();
+            let seen_as = lab::receive(&client).unwrap().1.ip();
+            assert_eq!(seen_as, network().gateway, "{kind}: it meets none of its own");
+
+            let (thief, served) = (UdpSocket::bind((NODE, 7001)).unwrap(), socket(&server, 5060));
+            let _ = thief.send_to(&[], to);
+            for client in [client, socket(&outside, 0)] {
+                client.send_to(&[], (NODE, 5060)).unwrap();
+            }
+            lab::receive(&served).unwrap();
+            thief.set_nonblocking(true).unwrap();
+            assert!(thief.recv(&mut []).is_err(), "{kind}");
+            engine.detach("server").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
 pub(crate) fn nothing_is_answered_to_the_next_with_an_address() {
     let outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();

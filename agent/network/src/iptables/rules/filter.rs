@@ -70,6 +70,7 @@ impl Writer<'_> {
         let to_all = format!("-i {veths} -p udp -m addrtype ! --dst-type LOCAL -j DROP");
         self.add(Table::Filter, "INPUT", to_all);
         self.not_led();
+        self.moved_ports();
         if self.view.family == Family::V6 {
             // Router and neighbour solicitations and advertisements: IPv6 asks with multicast packets
             // from the containers' own addresses who has one (RFC 4861).
@@ -129,6 +130,28 @@ impl Writer<'_> {
                 "NOT-LED",
                 format!("-p {protocol} -m {protocol} --dport {port} -j DROP"),
             );
+        }
+    }
+
+    /// A program's flow that meets another is moved to any port. At a published one it would get what a client sends there.
+    fn moved_ports(&mut self) {
+        let (ports, moved) = (self.view.led_ports(), self.chains.named("MOVED"));
+        if !ports.is_empty() {
+            let reply = "-m conntrack --ctstate SNAT --ctdir REPLY";
+            self.add(Table::Filter, "INPUT", format!("{reply} -j {moved}"));
+        }
+        for (protocol, port) in ports {
+            let rule = format!("-p {protocol} -m conntrack --ctrepldstport {port} -j DROP");
+            self.add(Table::Filter, "MOVED", rule);
+        }
+    }
+
+    /// Conntrack reads past IPv6's Authentication Header (RFC 4302), and rules do not: such a packet would begin a flow that none has seen.
+    pub(super) fn authenticated(&mut self) {
+        for which in
+            [format!("-i {} -p 51", self.veths()), "-p 51 -m addrtype --dst-type LOCAL".into()]
+        {
+            self.add(Table::Raw, "PREROUTING", format!("{which} -j CT --notrack"));
         }
     }
 

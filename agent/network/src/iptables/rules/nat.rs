@@ -139,6 +139,8 @@ impl Writer<'_> {
         }
         self.each(Table::Nat, "POSTROUTING", |one| format!("-s {} -j {leaving}", one.subnet));
         self.each(Table::Nat, "LEAVING", |one| format!("-d {} -j RETURN", one.subnet));
+        // A program of the node's could have its own flows meet, and the kernel move one to any port.
+        self.add(Table::Nat, "LEAVING", format!("{SENT_BY_A_PROGRAM} -j RETURN"));
         self.source_ports();
         if let Some(others) = &view.others
             && view.family == Family::V4
