@@ -49,6 +49,7 @@ pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
 ///
 /// Where two flows would look the same, the kernel moves the second to any port, a published one too, whose clients it then gets.
 /// So no program of the node's is masqueraded, by which it could meet its own flows at will, and none is moved to a published port.
+/// By a service's address it still can: those flows, and all that they can meet, stay among the ports that connections leave by.
 pub(super) const CHAINS: &str = r#"
   chain prerouting {
     type nat hook prerouting priority dstnat; policy accept;
@@ -65,6 +66,11 @@ pub(super) const CHAINS: &str = r#"
     type nat hook postrouting priority srcnat; policy accept;
     FAMILY saddr . FAMILY daddr @own snat FAMILY to FAMILY saddr map @gateway_of
     FAMILY saddr @subnets FAMILY daddr != @subnets goto leaving
+    oifname "VETHS" SENT_BY_A_PROGRAM goto from_programs
+  }
+  chain from_programs {
+    meta l4proto { tcp, udp, sctp } ct status dnat snat to :EPHEMERAL
+    meta l4proto { tcp, udp, sctp } th sport EPHEMERAL snat to :EPHEMERAL
   }
   chain moved_ports {
     type filter hook postrouting priority srcnat + 1; policy accept;

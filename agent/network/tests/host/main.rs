@@ -20,7 +20,7 @@ use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
-const TESTS: [(&str, fn()); 42] = [
+const TESTS: [(&str, fn()); 43] = [
     ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
     (
         "balancing::services_lead_to_their_endpoints_alike",
@@ -125,6 +125,10 @@ const TESTS: [(&str, fn()); 42] = [
     (
         "shadowed::no_program_of_the_nodes_is_moved_to_a_published_port",
         shadowed::no_program_of_the_nodes_is_moved_to_a_published_port,
+    ),
+    (
+        "shadowed::flows_of_a_program_that_meet_stay_among_the_high_ports",
+        shadowed::flows_of_a_program_that_meet_stay_among_the_high_ports,
     ),
     ("guarded::a_host_is_as_it_was", guarded::a_host_is_as_it_was),
     (

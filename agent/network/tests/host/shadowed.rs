@@ -142,6 +142,35 @@ pub(crate) fn no_program_of_the_nodes_is_moved_to_a_published_port() {
     }
 }
 
+/// By a service's address and by its endpoint's, from one port.
+pub(crate) fn flows_of_a_program_that_meet_stay_among_the_high_ports() {
+    let vip = Ipv4Addr::new(10, 64, 0, 2);
+    let mut desired = publishing(&[]);
+    desired.services[0].vips.insert(network().id, vip);
+    for (kind, first) in FIREWALLS.into_iter().zip([0, 100]) {
+        let dir = tempfile::tempdir().unwrap();
+        lab::block_on(async {
+            let engine = lab::engine(kind, dir.path()).await;
+            engine.apply(&desired).await.unwrap();
+            let server = idle();
+            attach(&engine, "server", &server, SERVER).await;
+            let served = socket(&server, 7000);
+            for number in first..first + 30 {
+                for (port, order) in [(5000, [SERVER, vip]), (40_000, [vip, SERVER])] {
+                    let own = UdpSocket::bind((network().gateway, port + number)).unwrap();
+                    let [_, moved] = order.map(|to| {
+                        own.send_to(&[], (to, 7000)).unwrap();
+                        lab::receive(&served).unwrap().1.port()
+                    });
+                    assert!(moved >= 32_768, "{kind}: to {moved}");
+                }
+            }
+            engine.detach("server").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
 pub(crate) fn nothing_is_answered_to_the_next_with_an_address() {
     let outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();

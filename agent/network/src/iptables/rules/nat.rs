@@ -142,10 +142,29 @@ impl Writer<'_> {
         // A program of the node's could have its own flows meet, and the kernel move one to any port.
         self.add(Table::Nat, "LEAVING", format!("{SENT_BY_A_PROGRAM} -j RETURN"));
         self.source_ports();
+        self.of_programs();
         if let Some(others) = &view.others
             && view.family == Family::V4
         {
             self.by_a_detour(others);
+        }
+    }
+
+    /// Flows of the node's programs to a service's address, and those that can meet them, are moved to no port that the host serves at.
+    fn of_programs(&mut self) {
+        let (veths, programs) = (self.veths(), self.chains.named("PROGRAMS"));
+        self.add(
+            Table::Nat,
+            "POSTROUTING",
+            format!("-o {veths} {SENT_BY_A_PROGRAM} -j {programs}"),
+        );
+        let (first, last) = self.view.source_ports.possible.clone().into_inner();
+        for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
+            let among = format!("-m conntrack --ctorigsrcport {first}:{last}");
+            for which in ["-m conntrack --ctstate DNAT", &among] {
+                let rule = format!("-p {protocol} {which} -j SNAT --to-source :{first}-{last}");
+                self.add(Table::Nat, "PROGRAMS", rule);
+            }
         }
     }
 
