@@ -265,7 +265,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let mut client = match client::connect(&cli.host, Freshness { stale: cli.stale }).await {
         Ok(client) => client,
         Err(error) => {
-            output::complain(&error);
+            output::complain(&error.into());
             return Ok(ExitCode::from(cli.command.refused()));
         }
     };

@@ -1,7 +1,6 @@
 //! `ctl`: the command line of Shoal. One file a command; what they share is the connection, the
 //! printer and the wait for services to come up.
 
-mod client;
 mod command;
 mod docker;
 mod follow;
@@ -16,6 +15,8 @@ mod when;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
+
+use shoal_rpc::client;
 
 use command::Cli;
 

@@ -29,7 +29,7 @@ pub(super) async fn each(
         output::note(format!("{name}:"));
         let done = match client.at(&node.id).await {
             Ok(mut there) => work(&mut there).await,
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         };
         match done {
             Ok(done) if done == ExitCode::SUCCESS => {}

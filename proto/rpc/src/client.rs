@@ -3,7 +3,6 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use anyhow::{Context, bail};
 use hyper_util::rt::TokioIo;
 use shoal_proto::MAX_HEADERS;
 use shoal_proto::v1::builds_client::BuildsClient;
@@ -19,24 +18,75 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
+/// Failure to connect to an agent.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// The host is not a `unix://` URL.
+    #[error("the host {host:?} is not a socket; write it as unix:///run/shoal/shoal.sock")]
+    InvalidHost {
+        /// The host as given.
+        host: String,
+    },
+    /// No process listens on the socket.
+    #[error(
+        "no agent answers at {host}; is it running? start it with \"agent\" as root, or \
+                 \"systemctl start shoal\""
+    )]
+    NotRunning {
+        /// The socket's URL.
+        host: String,
+    },
+    /// The user may not open the socket.
+    #[error(
+        "you may not use {host}; be root, or a member of the socket's group \
+                 (agent --group)"
+    )]
+    PermissionDenied {
+        /// The socket's URL.
+        host: String,
+    },
+    /// Connecting failed for another reason.
+    #[error("can't connect to {host}")]
+    Io {
+        /// The socket's URL.
+        host: String,
+        /// The error from `connect(2)`.
+        source: std::io::Error,
+    },
+    /// The HTTP/2 connection could not be established.
+    #[error(transparent)]
+    Transport(#[from] tonic::transport::Error),
+}
+
 /// An agent's services.
-pub(crate) struct Client {
+#[derive(Clone)]
+pub struct Client {
     /// Its socket.
     path: PathBuf,
     freshness: Freshness,
     /// It asks another node, which may be somebody else's.
-    pub(crate) is_elsewhere: bool,
-    pub(crate) control: ControlClient<InterceptedService<Channel, Freshness>>,
-    pub(crate) lock: LockClient<Channel>,
-    pub(crate) images: ImagesClient<Channel>,
-    pub(crate) containers: ContainersClient<Channel>,
-    pub(crate) volumes: VolumesClient<Channel>,
-    pub(crate) builds: BuildsClient<Channel>,
+    pub is_elsewhere: bool,
+    /// Cluster-wide objects: nodes, stacks, services and networks.
+    pub control: ControlClient<InterceptedService<Channel, Freshness>>,
+    /// Unlocks a locked manager.
+    pub lock: LockClient<Channel>,
+    /// The node's images.
+    pub images: ImagesClient<Channel>,
+    /// The node's containers.
+    pub containers: ContainersClient<Channel>,
+    /// The node's volumes.
+    pub volumes: VolumesClient<Channel>,
+    /// The node's builds.
+    pub builds: BuildsClient<Channel>,
 }
 
 impl Client {
-    /// The same agent, a manager, for what another node has: images, containers, volumes, builds.
-    pub(crate) async fn at(&self, node: &str) -> anyhow::Result<Self> {
+    /// Returns a client for the images, containers, volumes and builds of the node with ID `node`.
+    /// The local agent, which must be a manager, proxies the calls.
+    ///
+    /// # Errors
+    /// Fails if the local agent's socket cannot be reached.
+    pub async fn at(&self, node: &str) -> Result<Self, ConnectError> {
         let client =
             open(self.path.clone(), None, format!("http://{node}.node"), self.freshness).await?;
         Ok(Self { is_elsewhere: true, ..client })
@@ -45,9 +95,9 @@ impl Client {
 
 /// How fresh answers have to be.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Freshness {
+pub struct Freshness {
     /// What the manager knows will do, even when it is cut off from the others.
-    pub(crate) stale: bool,
+    pub stale: bool,
 }
 
 impl Interceptor for Freshness {
@@ -62,26 +112,21 @@ impl Interceptor for Freshness {
 /// Messages may be as large as the largest listing of a large cluster.
 const MAX_MESSAGE: usize = 256 << 20;
 
-pub(crate) async fn connect(host: &str, freshness: Freshness) -> anyhow::Result<Client> {
-    let Some(path) = host.strip_prefix("unix://") else {
-        bail!("the host {host:?} is not a socket; write it as unix:///run/shoal/shoal.sock");
+/// Connects to the agent at `host`, a `unix://` URL.
+///
+/// # Errors
+/// Fails if `host` is not a Unix socket URL or the socket cannot be reached.
+pub async fn connect(host: &str, freshness: Freshness) -> Result<Client, ConnectError> {
+    let host = host.to_owned();
+    let Some(path) = host.strip_prefix("unix://").map(PathBuf::from) else {
+        return Err(ConnectError::InvalidHost { host });
     };
-    let path = PathBuf::from(path);
     // By hand, for a message that says what to do.
-    let stream = match UnixStream::connect(&path).await {
-        Ok(stream) => stream,
-        Err(error) => match error.kind() {
-            ErrorKind::NotFound | ErrorKind::ConnectionRefused => bail!(
-                "no agent answers at {host}; is it running? start it with \"agent\" as root, or \
-                 \"systemctl start shoal\""
-            ),
-            ErrorKind::PermissionDenied => bail!(
-                "you may not use {host}; be root, or a member of the socket's group \
-                 (agent --group)"
-            ),
-            _ => return Err(error).with_context(|| format!("can't connect to {host}")),
-        },
-    };
+    let stream = UnixStream::connect(&path).await.map_err(|source| match source.kind() {
+        ErrorKind::NotFound | ErrorKind::ConnectionRefused => ConnectError::NotRunning { host },
+        ErrorKind::PermissionDenied => ConnectError::PermissionDenied { host },
+        _ => ConnectError::Io { host, source },
+    })?;
     open(path, Some(stream), "http://agent".to_owned(), freshness).await
 }
 
@@ -91,7 +136,7 @@ async fn open(
     mut first: Option<UnixStream>,
     address: String,
     freshness: Freshness,
-) -> anyhow::Result<Client> {
+) -> Result<Client, ConnectError> {
     let socket = path.clone();
     let connector = tower::service_fn(move |_: Uri| {
         let (first, socket) = (first.take(), socket.clone());

@@ -1,0 +1,3 @@
+//! The RPC layer shared by Shoal's clients and servers.
+
+pub mod client;
