@@ -23,6 +23,7 @@ pub(super) fn of(store: &Store, node: NodeId) -> Option<Standing> {
     managers.sort();
     let manager_ids = store.nodes().filter(|node| is_manager(node));
     let ca = store.cluster().and_then(|cluster| ClusterCa::of(&cluster.state).ok());
+    let removed = store.cluster().into_iter().flat_map(|cluster| &cluster.state.removed);
     Some(Standing {
         role: node.present_role().into(),
         raft_id: node.raft_id.map_or(0, |id| id.get()),
@@ -30,6 +31,7 @@ pub(super) fn of(store: &Store, node: NodeId) -> Option<Standing> {
         trusted_roots: ca.map(|ca| ca_digests(ca.roots_pem())).unwrap_or_default(),
         lease: Some(proto_duration(Settings::of(store).fencing_lease)),
         manager_ids: manager_ids.map(|node| node.id.to_string()).collect(),
+        removed_ids: removed.map(|node| node.id.clone()).collect(),
     })
 }
 

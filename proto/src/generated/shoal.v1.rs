@@ -9240,6 +9240,10 @@ pub struct Standing {
     /// The managers' ids: who may reach into the node's containers.
     #[prost(string, repeated, tag = "6")]
     pub manager_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// IDs of removed nodes whose certificates may still be valid. The node denies
+    /// their requests.
+    #[prost(string, repeated, tag = "7")]
+    pub removed_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Standing {
     const NAME: &'static str = "Standing";
