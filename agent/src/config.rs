@@ -14,7 +14,7 @@ use clap::Parser;
 use serde::Deserialize;
 use shoal_manager::keys::UnlockKey;
 use shoal_network::FirewallKind;
-use shoal_proto::duration;
+use shoal_proto::units::duration;
 use shoal_proto::v1::GenericResource;
 
 use crate::generic;

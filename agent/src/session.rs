@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, bail};
 use shoal_manager::ca::Credentials;
 use shoal_proto::PROTOCOL;
-use shoal_proto::time::std_duration;
+use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{

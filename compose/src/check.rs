@@ -5,7 +5,7 @@ mod cycle;
 mod reference;
 mod resource;
 
-use shoal_proto::near::{any_of, nearest};
+use shoal_proto::text::suggest::{any_of, nearest};
 
 use crate::diagnostic::Log;
 use crate::name::is_key;

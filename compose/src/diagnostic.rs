@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::diagnostic::MOST_SHOWN;
-pub use shoal_proto::diagnostic::{Diagnostic, Errors};
+use shoal_proto::text::diagnostic::MOST_SHOWN;
+pub use shoal_proto::text::diagnostic::{Diagnostic, Errors};
 
 use crate::SourceFile;
 use crate::dotenv::Unset;

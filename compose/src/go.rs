@@ -46,7 +46,11 @@ mod tests {
             ("5ns", "5ns"),
             ("10s", "10s"),
         ] {
-            assert_eq!(duration(shoal_proto::duration::parse(text).unwrap()), expected, "{text}");
+            assert_eq!(
+                duration(shoal_proto::units::duration::parse(text).unwrap()),
+                expected,
+                "{text}"
+            );
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Reads a file's tree by the table: each value becomes what its attribute wants, short forms become
 //! long ones, and what fits nowhere is an error at its place.
 
-use shoal_proto::near::{any_of, nearest, slips};
-use shoal_proto::{ByteSize, duration};
+use shoal_proto::ByteSize;
+use shoal_proto::text::suggest::{any_of, nearest, slips};
+use shoal_proto::units::duration;
 
 use crate::diagnostic::Log;
 use crate::spec::{self, Attribute, EXTENSIONS, Kind};
@@ -285,7 +286,8 @@ fn bytes(text: &str) -> Result<i64, String> {
     if let Ok(number) = text.parse::<i64>() {
         return Ok(number);
     }
-    let size: ByteSize =
-        text.parse().map_err(|error: shoal_proto::bytesize::ByteSizeError| error.to_string())?;
+    let size: ByteSize = text
+        .parse()
+        .map_err(|error: shoal_proto::units::bytesize::ByteSizeError| error.to_string())?;
     i64::try_from(size.0).map_err(|_| format!("{text:?} is more than any machine has"))
 }

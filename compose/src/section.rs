@@ -4,8 +4,9 @@
 use std::num::{IntErrorKind, ParseIntError};
 use std::str::FromStr;
 
-use shoal_proto::time::proto_duration;
-use shoal_proto::{ProtoDuration, duration};
+use shoal_proto::ProtoDuration;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::units::duration;
 
 use crate::diagnostic::Log;
 use crate::tree::{Key, Node, Place, Value};

@@ -104,7 +104,7 @@ fn print(loaded: &Stack) -> String {
     for warning in &loaded.warnings {
         let _ = writeln!(text, "warning: {warning}");
     }
-    let mut spec = shoal_proto::json::value(&loaded.spec);
+    let mut spec = shoal_proto::api::json::value(&loaded.spec);
     spec.sort_all_objects();
     let spec = serde_json::to_string_pretty(&spec).expect("a value can be printed");
     text += &(spec + "\n");
@@ -126,7 +126,7 @@ fn print(loaded: &Stack) -> String {
 
 fn value_of(build: &ServiceBuild) -> Value {
     let mut value = json!({
-        "spec": shoal_proto::json::value(&build.spec),
+        "spec": shoal_proto::api::json::value(&build.spec),
         "context": build.context,
         "additional_contexts": build.additional_contexts,
         "dockerfile": build.dockerfile,
@@ -165,7 +165,7 @@ fn what_is_printed_asks_for_the_same() {
         let spec = |source| {
             let shown = |stack: Stack| {
                 let builds = stack.builds.iter().map(value_of).collect::<Vec<Value>>();
-                format!("{:#}\n{:#}", shoal_proto::json::value(&stack.spec), json!(builds))
+                format!("{:#}\n{:#}", shoal_proto::api::json::value(&stack.spec), json!(builds))
             };
             load_stack(vec![source], &options, &none)
                 .map_or_else(|errors| errors.to_string(), shown)

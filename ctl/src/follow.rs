@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::bail;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_proto::Timestamp;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::watch_event::Event;
 use shoal_proto::v1::{
     AwaitedService, RolloutState, RolloutStatus, Service, ServiceProgress, UpdateState,

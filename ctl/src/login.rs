@@ -7,7 +7,7 @@ mod helper;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use shoal_proto::image_name;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::RegistryLogin;
 
 use crate::output;

@@ -10,7 +10,8 @@ use std::sync::{Mutex, PoisonError};
 
 use prost::{Message, Name};
 use serde_json::Value;
-use shoal_proto::{json, volume};
+use shoal_proto::api::json;
+use shoal_proto::spec::volume;
 
 /// One line on standard output.
 pub(crate) fn line(text: impl Display) -> anyhow::Result<()> {

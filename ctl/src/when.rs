@@ -6,7 +6,7 @@ use jiff::Timestamp as Instant;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 use shoal_proto::Timestamp;
-use shoal_proto::time::{system_time, timestamp};
+use shoal_proto::api::time::{system_time, timestamp};
 
 /// What a line takes from where it is written to here.
 const ON_THE_WAY: Duration = Duration::from_millis(500);
@@ -84,13 +84,13 @@ pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
     // First: 0 is 1970, as in Docker, and no age.
     let at = of_epoch();
     if at.is_none()
-        && let Ok(age) = shoal_proto::duration::parse(text)
+        && let Ok(age) = shoal_proto::units::duration::parse(text)
     {
         let then = SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH);
         return Ok(timestamp(then));
     }
     if at.is_none()
-        && let Some(Ok(ahead)) = text.strip_prefix('-').map(shoal_proto::duration::parse)
+        && let Some(Ok(ahead)) = text.strip_prefix('-').map(shoal_proto::units::duration::parse)
         && let Some(then) = SystemTime::now().checked_add(ahead)
     {
         return Ok(timestamp(then));

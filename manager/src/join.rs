@@ -8,7 +8,7 @@ use shoal_core::node::{check_room, meet, raft_id};
 use shoal_core::observed;
 use shoal_core::settings::Settings;
 use shoal_core::store::{Node, Store};
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::node_ca_client::NodeCaClient;
 use shoal_proto::v1::node_ca_server;
 use shoal_proto::v1::{

@@ -26,7 +26,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant, SystemTime};
 
 use shoal_core::store::{Change, Conflict, Event, Object, Origin, Store};
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::Author;
 use tokio::sync::{Semaphore, broadcast, oneshot};
 

@@ -3,35 +3,12 @@
 
 #![allow(clippy::unwrap_used)] // only in code that the protobuf compiler writes
 
-pub mod bytesize;
-pub mod companion;
-pub mod diagnostic;
-pub mod dual_stack;
-pub mod duration;
-pub mod host_address;
-pub mod host_path;
-pub mod id;
-pub mod image_name;
-pub mod interface;
-pub mod ip_range;
-pub mod json;
-pub mod log;
-pub mod mac;
-pub mod mtu;
-pub mod near;
+pub mod api;
+pub mod net;
 pub mod password;
-pub mod platform;
-pub mod resolver;
-pub mod signal;
-pub mod template;
-pub mod time;
-pub mod tmpfs;
-pub mod volume;
-
-mod assignments;
-mod login;
-mod port;
-mod state;
+pub mod spec;
+pub mod text;
+pub mod units;
 
 /// Everything in the protobuf package `shoal.v1`.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, rust_2018_idioms)]
@@ -50,6 +27,6 @@ pub const PROTOCOL: u32 = 2;
 /// of more than 16 KiB, which is usual, a client would hear nothing.
 pub const MAX_HEADERS: u32 = 1 << 20;
 
-pub use bytesize::ByteSize;
-pub use id::{ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId};
+pub use api::id::{ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId};
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
+pub use units::bytesize::ByteSize;

@@ -4,8 +4,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-pub(crate) use shoal_proto::diagnostic::MOST_SHOWN;
-pub use shoal_proto::diagnostic::{Diagnostic, Errors};
+pub(crate) use shoal_proto::text::diagnostic::MOST_SHOWN;
+pub use shoal_proto::text::diagnostic::{Diagnostic, Errors};
 
 /// Characters that are shown of a line or of a word, which may be anybody's.
 const LONGEST: usize = 160;

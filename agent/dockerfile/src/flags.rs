@@ -1,6 +1,6 @@
 //! Options of an instruction, `--NAME=VALUE` before its arguments (BuildKit's `instructions/bflag.go`).
 
-use shoal_proto::near::did_you_mean;
+use shoal_proto::text::suggest::did_you_mean;
 
 use crate::diagnostic::{Diagnostic, Place, shortened};
 use crate::text::Text;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde::de::IgnoredAny;
-use shoal_proto::duration;
-use shoal_proto::near::did_you_mean;
+use shoal_proto::text::suggest::did_you_mean;
+use shoal_proto::units::duration;
 
 use crate::diagnostic::{Diagnostic, Place, shortened};
 use crate::flags::Flags;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use shoal_proto::ByteSize;
-use shoal_proto::near::{any_of, did_you_mean};
+use shoal_proto::text::suggest::{any_of, did_you_mean};
 
 use crate::diagnostic::{Diagnostic, Place, shortened};
 use crate::path::{clean, join};

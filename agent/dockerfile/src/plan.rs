@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::near::{any_of, did_you_mean, nearest};
+use shoal_proto::text::suggest::{any_of, did_you_mean, nearest};
 
 use crate::diagnostic::{Diagnostic, Errors, Place, shortened};
 use crate::scope::Scope;

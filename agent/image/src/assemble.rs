@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use oci_spec::image::{Descriptor, ImageManifest, ImageManifestBuilder, MediaType};
 use serde_json::{Map, Value, json};
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 
 use crate::digest::Digest;
 use crate::error::ImageError;

@@ -60,7 +60,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::try_join_all;
 use shoal_dockerfile::{Dockerfile, Origin, PlanOptions, RunConfig};
-use shoal_proto::platform::{Platform, PlatformError};
+use shoal_proto::spec::platform::{Platform, PlatformError};
 use shoal_proto::v1::build_output::Kind;
 use shoal_proto::v1::{BuildDone, BuildProgress, BuildSpec, BuildWarning};
 use tokio::sync::{Semaphore, mpsc, watch};

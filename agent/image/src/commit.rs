@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flate2::write::GzEncoder;
 use serde_json::{Map, Value};
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 use tokio::sync::mpsc;
 
 use crate::assemble::{self, Documents, Step};

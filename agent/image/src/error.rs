@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 
 use crate::digest::Digest;
 use crate::layer::{LayerError, PackError};

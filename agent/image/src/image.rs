@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use oci_spec::image::ImageConfiguration;
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 
 use crate::digest::Digest;
 

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use oci_spec::image::Config;
 use serde_json::Value;
 use shoal_dockerfile::{RunConfig, change, exposed_ports};
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 

@@ -98,7 +98,7 @@ pub use remove::{remove_file, remove_tree};
 pub use resolve::Pinned;
 pub use serve::OpenBlob;
 pub use shelf::{Incoming, Shelf};
-pub use shoal_proto::platform::{Platform, PlatformError};
+pub use shoal_proto::spec::platform::{Platform, PlatformError};
 pub use signature::{KeyError, PublicKey, Scope, Signers};
 pub use store::{CachedFolder, CachedStep, ImageStore, Parents, PruneSteps, Removed, Snapshot};
 pub use verify::Damage;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use serde::Deserialize;
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 

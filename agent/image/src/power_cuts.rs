@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::slice;
 
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 use tempfile::TempDir;
 
 use crate::assemble::{Documents, Step, configuration, configuration_for};

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 
 use crate::assemble::Documents;
 use crate::digest::Digest;

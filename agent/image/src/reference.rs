@@ -6,7 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use shoal_proto::image_name::{DOCKER_HUB, split_registry};
+use shoal_proto::spec::image_name::{DOCKER_HUB, split_registry};
 
 use crate::digest::{Digest, DigestError};
 use shoal_files::excerpt::excerpt;

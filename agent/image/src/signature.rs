@@ -17,7 +17,7 @@ use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use rustls_pki_types::SubjectPublicKeyInfoDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
-use shoal_proto::image_name::{CLUSTER, DOCKER_HUB, split_registry};
+use shoal_proto::spec::image_name::{CLUSTER, DOCKER_HUB, split_registry};
 
 use crate::digest::Digest;
 use crate::error::ImageError;

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 use tokio::sync::Semaphore;
 
 pub use caches::CachedFolder;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
-use shoal_proto::dual_stack::Pairs;
+use shoal_proto::net::dual_stack::Pairs;
 
 /// The cluster's id of a network.
 pub type NetworkId = String;

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use shoal_image::PruneSteps;
 use shoal_image::build::{self, BuildError, Context, HostSocket, Listed};
-use shoal_proto::time::{system_time, timestamp};
+use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request as Part;

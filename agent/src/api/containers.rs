@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::time::std_duration;
+use shoal_proto::api::time::std_duration;
 use shoal_proto::v1;
 use shoal_proto::v1::containers_server::Containers;
 use shoal_proto::v1::{

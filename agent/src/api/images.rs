@@ -11,7 +11,7 @@ use shoal_image::{
     ImageError, ImageStore, ImageSummary, ImportOptions, LayerProgress, LayerState, Platform,
     PullEvent, Reference,
 };
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1;
 use shoal_proto::v1::images_server::Images;
 use shoal_proto::v1::pull_image_progress::Progress;

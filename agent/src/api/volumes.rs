@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
+use shoal_proto::spec::volume::without_secrets;
 use shoal_proto::v1;
 use shoal_proto::v1::volumes_server::Volumes;
 use shoal_proto::v1::{ContainerSpec, MountType, Task};
-use shoal_proto::volume::without_secrets;
 use tonic::{Request, Response, Status};
 
 use super::size;

@@ -2,7 +2,7 @@
 //! (`docker commit`).
 
 use serde_json::{Map, Value, json};
-use shoal_proto::time::std_duration;
+use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{ContainerSpec, HealthCheck, PortSpec};
 
 /// The configuration, as JSON, to make such an image with; `image` is that of the container's image.

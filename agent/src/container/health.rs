@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use shoal_image::HealthCheck;
-use shoal_proto::time::{std_duration, timestamp};
+use shoal_proto::api::time::{std_duration, timestamp};
 use shoal_proto::v1::{ContainerSpec, HealthResult};
 use shoal_runtime::ExecRequest;
 use tokio::sync::mpsc;

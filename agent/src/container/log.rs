@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use shoal_proto::log;
+use shoal_proto::spec::log;
 use shoal_proto::v1::{ContainerSpec, LogDriver};
 use shoal_runtime::LogConfig;
 

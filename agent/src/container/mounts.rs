@@ -11,8 +11,8 @@ use shoal_files::MAX_PATH;
 use shoal_files::excerpt::excerpt;
 use shoal_files::{Folder, device, kind, split};
 use shoal_image::{Snapshot, remove_tree};
-use shoal_proto::host_path::names_file;
-use shoal_proto::tmpfs;
+use shoal_proto::spec::host_path::names_file;
+use shoal_proto::spec::tmpfs;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
 

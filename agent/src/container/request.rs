@@ -8,7 +8,7 @@ use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::{HookBuilder, Hooks, HooksBuilder, Mount as OciMount};
 use shoal_files::excerpt::excerpt;
 use shoal_network::Network;
-use shoal_proto::resolver;
+use shoal_proto::net::resolver;
 use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::spec::{self, ContainerOptions};
 use shoal_runtime::{

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use shoal_proto::time::std_duration;
+use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{ContainerSpec, Hook};
 
 use super::start::blocking;

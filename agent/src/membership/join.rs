@@ -15,7 +15,7 @@ use shoal_manager::ca::{JoinToken, NodeCertificate, NodeKey, manager_client};
 use shoal_manager::keys;
 use shoal_manager::raft::DataKey;
 use shoal_proto::PROTOCOL;
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::node_ca_client::NodeCaClient;
 use shoal_proto::v1::{GetRootRequest, IssueCertificateRequest, NodeRole};
 use tokio::net::TcpStream;

@@ -23,8 +23,8 @@ use serde::Serialize;
 use shoal_files::durable::sync_entry;
 use shoal_image::remove_tree;
 use shoal_manager::file;
+use shoal_proto::spec::volume::{Kind, Source, VolumeOptionError};
 use shoal_proto::v1::Mount;
-use shoal_proto::volume::{Kind, Source, VolumeOptionError};
 use tokio::sync::watch;
 
 pub(crate) use anonymous::is_by_name;

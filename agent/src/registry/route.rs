@@ -1,7 +1,7 @@
 //! What a request is about (distribution-spec 1.1, "Endpoints"). Pure.
 
 use shoal_image::{Digest, Reference};
-use shoal_proto::image_name::CLUSTER;
+use shoal_proto::spec::image_name::CLUSTER;
 
 use super::refusal::Refusal;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::time::{system_time, timestamp};
+use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{LogEntry, LogOptions, LogStream, LogSubscription, PublishLogsRequest};
 use shoal_runtime::{LogQuery, LogReader};

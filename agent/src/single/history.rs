@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use shoal_proto::time::{system_time, timestamp};
+use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{
     ContainerStateInfo, ContainerStatus, Health, HistoryAttribute, HistoryEntry,
     WatchHistoryRequest,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::time::{std_duration, system_time};
+use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{
     ContainerRecord, ContainerRestart, ContainerStateInfo, ContainerStatus, Health, Removal,
 };
@@ -251,7 +251,7 @@ async fn end(singles: &Singles, single: &Single, run: &Run, exit: Option<ExitSta
             Some(exit) if exit.oom_killed => "out of memory".to_owned(),
             Some(_) => String::new(),
         };
-        let finished = exit.map(|exit| shoal_proto::time::timestamp(exit.finished_at));
+        let finished = exit.map(|exit| shoal_proto::api::time::timestamp(exit.finished_at));
         state.finished_at = finished.or_else(now);
         if state.health() != Health::None {
             // Whoever looks at its health alone is not to take it for well.

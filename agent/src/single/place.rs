@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_network as net;
-use shoal_proto::interface;
+use shoal_proto::net::interface;
 use shoal_proto::v1::{
     ContainerConfig, ContainerNetwork, ContainerRecord, InterfaceSpec, NetworkAttachment,
     NetworkAttachmentSpec, PlaceContainerRequest,
@@ -61,7 +61,7 @@ pub(super) fn of_cluster(config: &ContainerConfig) -> Vec<ContainerNetwork> {
 fn mac(text: &str) -> Result<Option<[u8; 6]>, SingleError> {
     match text {
         "" => Ok(None),
-        text => shoal_proto::mac::parse(text).map(Some).map_err(SingleError::Invalid),
+        text => shoal_proto::net::mac::parse(text).map(Some).map_err(SingleError::Invalid),
     }
 }
 

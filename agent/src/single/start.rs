@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use oci_spec::image::ImageConfiguration;
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ContainerRecord, ContainerStatus, Removal};
 use shoal_runtime::{ConsoleReader, ConsoleWriter, ContainerState, Namespace};
 

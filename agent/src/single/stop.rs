@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, PendingStop};
 use shoal_runtime::RuntimeError;
 use tokio::task::JoinSet;

@@ -5,9 +5,9 @@ use std::str::FromStr;
 
 use shoal_image::{Image, Platform, Reference};
 use shoal_network::{AttachRequest, InterfaceSettings, PublishedPort};
-use shoal_proto::companion::OF_SERVICE;
-use shoal_proto::mac;
-use shoal_proto::time::std_duration;
+use shoal_proto::api::time::std_duration;
+use shoal_proto::net::mac;
+use shoal_proto::spec::colocation::OF_SERVICE;
 use shoal_proto::v1::{
     ContainerSpec, GenericResource, InterfaceSpec, Network, PortSpec, PullPolicy, Task, TaskSpec,
     TaskState,

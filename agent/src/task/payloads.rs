@@ -10,7 +10,7 @@ use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
 use prost::Message;
 use shoal_image::Snapshot;
-use shoal_proto::template::expand;
+use shoal_proto::spec::template::expand;
 use shoal_proto::v1::{ContainerSpec, FileTree, Payload, PayloadKind, PayloadReference, Task};
 use shoal_runtime::{IdRange, spec};
 

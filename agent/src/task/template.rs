@@ -1,6 +1,6 @@
 //! Placeholders in what a task is described with (`{{.Task.Slot}}`), which its node fills in.
 
-use shoal_proto::template::{Facts, expand, is_meant};
+use shoal_proto::spec::template::{Facts, expand, is_meant};
 use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
 
 use super::{assigned, volumes_from};

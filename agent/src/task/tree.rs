@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, lchown, s
 use std::path::{Component, Path, PathBuf};
 
 use shoal_image::{remove_file, remove_tree};
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{FileEntry, FileTree};
 use shoal_runtime::IdRange;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use nix::sys::signal::Signal;
-use shoal_proto::image_name;
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{ContainerSpec, Health, Network, Task, TaskState, TaskStatus};
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
 use tokio::sync::watch;

@@ -1,6 +1,6 @@
 //! `extends:`: a service goes over another one, of its own file or of another.
 
-use shoal_proto::near::nearest;
+use shoal_proto::text::suggest::nearest;
 
 use super::{Loader, MAX_DEPTH, Scope};
 use crate::merge::{merge, strip};

@@ -1,7 +1,7 @@
 //! What a container has of its node, and how far it is kept apart from it: devices, rights, namespaces,
 //! its log, and what it alone calls others by.
 
-use shoal_proto::log as logs;
+use shoal_proto::spec::log as logs;
 use shoal_proto::v1::{ContainerSpec, LogDriver};
 
 use super::{device, namespace};

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
+use shoal_proto::spec::{signal, template};
 use shoal_proto::v1::{ContainerSpec, Ulimit};
-use shoal_proto::{signal, template};
 
 use super::{health, hook, payload, port, volume};
 use crate::diagnostic::Log;

@@ -1,6 +1,6 @@
 //! `depends_on:`
 
-use shoal_proto::companion::OF_SERVICE;
+use shoal_proto::spec::colocation::OF_SERVICE;
 use shoal_proto::v1::{ContainerSpec, Dependency, DependencyCondition};
 
 use crate::diagnostic::Log;

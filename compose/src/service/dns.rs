@@ -1,6 +1,6 @@
 //! `dns`, `dns_search` and `dns_opt`.
 
-use shoal_proto::resolver;
+use shoal_proto::net::resolver;
 use shoal_proto::v1::ContainerSpec;
 
 use crate::diagnostic::Log;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use shoal_proto::time::proto_duration;
+use shoal_proto::ProtoDuration;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::units::duration;
 use shoal_proto::v1::{PullPolicy, TaskSpec};
-use shoal_proto::{ProtoDuration, duration};
 
 use crate::diagnostic::Log;
 use crate::section::Section;

@@ -1,6 +1,6 @@
 //! Namespaces that a service shares with its node or with another service.
 
-use shoal_proto::companion::OF_SERVICE;
+use shoal_proto::spec::colocation::OF_SERVICE;
 
 use crate::diagnostic::Log;
 use crate::section::Section;

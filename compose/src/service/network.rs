@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use shoal_proto::net::{dual_stack, host_address, interface, mac};
 use shoal_proto::v1::{InterfaceSpec, NetworkAttachmentSpec, NetworkSpec};
-use shoal_proto::{dual_stack, host_address, interface, mac};
 
 use super::namespace;
 use crate::diagnostic::Log;

@@ -79,7 +79,7 @@ pub(crate) fn platform(text: &str) -> Result<Platform, String> {
     if is_word(text) {
         return Ok(Platform { os: text.to_lowercase(), ..Platform::default() });
     }
-    let read = text.parse::<shoal_proto::platform::Platform>();
+    let read = text.parse::<shoal_proto::spec::platform::Platform>();
     read.map(Platform::from).map_err(|error| error.to_string())
 }
 

@@ -39,7 +39,7 @@ fn tmpfs(path: &str, place: Place, entry: &str, log: &mut Log) -> Mount {
     let mut mount = Mount { target: target.to_owned(), ..Mount::default() };
     mount.set_type(MountType::Tmpfs);
     for option in options.split(',').filter(|option| !option.is_empty()) {
-        if let Err(rule) = shoal_proto::tmpfs::set(&mut mount, option) {
+        if let Err(rule) = shoal_proto::spec::tmpfs::set(&mut mount, option) {
             log.error(place, format!("{path}: {entry:?}: {rule}"));
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use shoal_proto::image_name;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{BuildSecret, BuildSpec, Platform, StackService};
 
 use crate::Project;

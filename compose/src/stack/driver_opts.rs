@@ -1,6 +1,6 @@
 //! `driver_opts:` of a network.
 
-use shoal_proto::mtu::{self, MtuError};
+use shoal_proto::net::mtu::{self, MtuError};
 
 use crate::diagnostic::Log;
 use crate::section::Section;

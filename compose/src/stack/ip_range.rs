@@ -1,6 +1,6 @@
 //! `ip_range:` and `aux_addresses:` of an entry below `ipam.config`.
 
-use shoal_proto::ip_range;
+use shoal_proto::net::ip_range;
 use shoal_proto::v1::NetworkSpec;
 
 use crate::diagnostic::Log;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
-use shoal_proto::dual_stack::{self, DualStackError, Pairs};
-use shoal_proto::host_address;
+use shoal_proto::net::dual_stack::{self, DualStackError, Pairs};
+use shoal_proto::net::host_address;
 use shoal_proto::v1::{AddressPair, NetworkSpec, StackNetwork, StackService};
 
 use super::{driver_opts, ip_range};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::spec::volume::{self, Kind, VolumeOptionError};
 use shoal_proto::v1::{StackVolume, VolumeOptions};
-use shoal_proto::volume::{self, Kind, VolumeOptionError};
 
 use crate::diagnostic::Log;
 use crate::section::Section;

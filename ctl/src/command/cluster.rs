@@ -7,12 +7,13 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, Subcommand, ValueEnum};
-use shoal_proto::time::{proto_duration, std_duration};
+use shoal_proto::ProtoDuration;
+use shoal_proto::api::time::{proto_duration, std_duration};
+use shoal_proto::units::duration;
 use shoal_proto::v1::{
     ClusterSpec, GetClusterRequest, GetJoinTokenRequest, GetUnlockKeyRequest, NodeRole,
     UnlockRequest, UpdateClusterRequest,
 };
-use shoal_proto::{ProtoDuration, duration};
 
 use crate::client::Client;
 use crate::output;

@@ -5,9 +5,10 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use shoal_proto::time::timestamp;
+use shoal_proto::Timestamp;
+use shoal_proto::api::time::timestamp;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{HistoryEntry, WatchHistoryRequest};
-use shoal_proto::{Timestamp, image_name};
 use tokio::sync::mpsc;
 use tonic::{Code, Response, Status, Streaming};
 

@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_proto::ByteSize;
+use shoal_proto::api::json;
 use shoal_proto::v1::{
     ContainerStatus, ContainerSummary, GenericResource, GetInfoRequest, GetInfoResponse,
     ListContainersRequest, ListImagesRequest,
 };
-use shoal_proto::{ByteSize, json};
 
 use super::inspect::{Found, Look};
 use crate::client::{self, Client, Freshness};

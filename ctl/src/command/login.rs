@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use clap::Args;
 use prost::Message as _;
-use shoal_proto::image_name;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     CheckLoginRequest, CreatePayloadRequest, PayloadKind, PayloadSpec, RegistryLogin,
     RemovePayloadRequest, UpdatePayloadRequest,

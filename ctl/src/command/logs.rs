@@ -63,7 +63,7 @@ async fn details(client: &mut Client, request: &LogsRequest) -> anyhow::Result<D
     let shown = |spec: ServiceSpec| {
         let container = spec.task.unwrap_or_default().container.unwrap_or_default();
         let options = container.log.unwrap_or_default().options;
-        let told = shoal_proto::log::attributes(&options, &container.labels, &container.env);
+        let told = shoal_proto::spec::log::attributes(&options, &container.labels, &container.env);
         (spec.name, attributes(&told))
     };
     Ok(specs.map(shown).collect())

@@ -8,12 +8,12 @@ use std::process::ExitCode;
 use anyhow::{anyhow, bail};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use shoal_proto::mtu::{self, MtuError};
+use shoal_proto::net::mtu::{self, MtuError};
+use shoal_proto::net::{dual_stack, ip_range};
 use shoal_proto::v1::{
     ConnectNetworkRequest, ContainerNetwork, CreateNetworkRequest, DisconnectNetworkRequest,
     NetworkSpec, PruneNetworksRequest, RemoveNetworkRequest,
 };
-use shoal_proto::{dual_stack, ip_range};
 use tonic::Code;
 
 use super::confirm::confirm;

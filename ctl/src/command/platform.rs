@@ -5,6 +5,6 @@ use shoal_proto::v1::Platform;
 /// # Errors
 /// Not `OS/ARCHITECTURE[/VARIANT]`.
 pub(super) fn platform(text: &str) -> Result<Platform, String> {
-    let read = text.parse::<shoal_proto::platform::Platform>();
+    let read = text.parse::<shoal_proto::spec::platform::Platform>();
     read.map(Platform::from).map_err(|error| error.to_string())
 }

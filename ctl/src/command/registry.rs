@@ -5,7 +5,7 @@ mod user;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use shoal_proto::image_name::{self, CLUSTER};
+use shoal_proto::spec::image_name::{self, CLUSTER};
 use shoal_proto::v1::{
     ListPayloadsRequest, PayloadKind, PayloadSummary, PruneRegistryRequest, RemovePayloadRequest,
 };

@@ -1,6 +1,6 @@
 //! What somebody may have meant by a name that there is not.
 
-use shoal_proto::near;
+use shoal_proto::text::suggest;
 use shoal_proto::v1::ListServicesRequest;
 
 use super::complete::of_kind;
@@ -35,7 +35,7 @@ fn alike(name: &str, mut known: Vec<String>) -> Vec<String> {
     let mut found: Vec<String> = known.iter().filter(is_last).cloned().collect();
     if found.is_empty() {
         let most = if name.chars().count() > 4 { 2 } else { 1 };
-        let is_near = |one: &String| near::slips(name, one) <= most;
+        let is_near = |one: &String| suggest::slips(name, one) <= most;
         found = known.into_iter().filter(is_near).collect();
     }
     found.truncate(MOST);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
-use shoal_proto::image_name;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     Health, ListNodesRequest, ListTasksRequest, Node, NodeState, Task, TaskState,
 };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
     AwaitedService, ListTasksRequest, LogOptions, LogsRequest, ServiceProgress, Task, TaskState,
 };

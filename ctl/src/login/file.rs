@@ -14,7 +14,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde::Serialize as _;
 use serde_json::ser::PrettyFormatter;
 use serde_json::{Map, Serializer, Value, json};
-use shoal_proto::image_name;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::RegistryLogin;
 
 use super::server;

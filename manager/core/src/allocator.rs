@@ -2,7 +2,7 @@
 //! addresses. What is taken is read from the store, which refuses to give an address twice; only
 //! where to look next is remembered here, so that an address just freed is not the next given, and which
 //! services may lack something. IPv6 addresses are never given: each goes with an IPv4 one
-//! ([`shoal_proto::dual_stack`]).
+//! ([`shoal_proto::net::dual_stack`]).
 
 mod address;
 mod pool;

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use shoal_proto::Timestamp;
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 
 /// Time and randomness for one run of a loop.
 pub struct Context<'a> {

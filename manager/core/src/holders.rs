@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use shoal_proto::NodeId;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::MountType;
-use shoal_proto::{NodeId, image_name};
 
 use crate::liveness::Instant;
 use crate::store::Store;

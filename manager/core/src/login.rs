@@ -3,7 +3,7 @@
 //! makes no new tasks.
 
 use prost::Message as _;
-use shoal_proto::image_name;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{PayloadKind, PayloadSpec, RegistryLogin};
 
 use crate::context::Context;

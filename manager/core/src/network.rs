@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::dual_stack::Pairs;
-use shoal_proto::time::system_time;
+use shoal_proto::NetworkId;
+use shoal_proto::api::time::system_time;
+use shoal_proto::net::dual_stack::Pairs;
+use shoal_proto::net::{ip_range, mtu};
 use shoal_proto::v1::{NetworkSpec, PruneNetworksRequest};
-use shoal_proto::{NetworkId, ip_range, mtu};
 
 use crate::allocator;
 use crate::context::Context;

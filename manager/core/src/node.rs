@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use shoal_proto::time::{std_duration, system_time, timestamp};
+use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::{NodeAvailability, NodeRole, NodeState, RemovedNode, TaskState};
 
 use crate::context::Context;

@@ -4,7 +4,7 @@
 use std::time::SystemTime;
 
 use prost::Message;
-use shoal_proto::time::{system_time, timestamp};
+use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{Health, NodeDescription, PortSpec, TaskState, TaskStatus};
 
 use crate::store::Task;

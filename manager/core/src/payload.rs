@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_proto::template;
+use shoal_proto::spec::template;
 use shoal_proto::v1::{PayloadKind, PayloadReference, PayloadSpec, ServiceSpec};
 use shoal_proto::{PayloadId, StackId};
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{JobStatus, PortSpec, ServiceSpec, TaskState, UpdateState, UpdateStatus};
 use shoal_proto::{ServiceId, StackId};

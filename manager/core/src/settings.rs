@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use shoal_proto::time::{proto_duration, std_duration};
+use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::v1::ClusterSpec;
 
 use crate::store::Store;

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use shoal_proto::time::{proto_duration, timestamp};
+use shoal_proto::api::time::{proto_duration, timestamp};
 use shoal_proto::v1::{
     ContainerSpec, JobStatus, NetworkAttachmentSpec, NetworkSpec, NodeDescription, NodeSpec,
     NodeState, NodeStatus, PortSpec, PublishMode, ReplicatedMode, Resources, ServiceMode,

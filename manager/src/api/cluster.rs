@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use shoal_core::node::longest_validity;
 use shoal_core::settings::Settings;
 use shoal_core::store::{Cluster, Store};
-use shoal_proto::time::{proto_duration, std_duration};
+use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::v1::{
     BackupPart, ClusterState, GetClusterResponse, GetUnlockKeyResponse, RootCa, RotateCaRequest,
     RotateCaResponse, UpdateClusterRequest, UpdateClusterResponse,

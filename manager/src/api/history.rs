@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::SystemTime;
 
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{HistoryEntry, WatchHistoryRequest};
 use tokio::sync::broadcast::error::RecvError;
 use tokio_stream::Stream;

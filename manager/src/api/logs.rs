@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::{Event, Object, Store, Task};
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{LogEntry, LogOptions, LogsRequest, TaskState};
 use shoal_proto::{NodeId, ServiceId, StackId, TaskId};
 use tokio::sync::broadcast::error::RecvError;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use shoal_core::orchestrator::rollout::{self, Awaited, Outlook};
 use shoal_core::store::{Object, Store};
 use shoal_proto::ServiceId;
-use shoal_proto::time::{std_duration, system_time};
+use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{
     AwaitedService, RolloutState, RolloutStatus, ServiceProgress, WatchRolloutRequest,
 };

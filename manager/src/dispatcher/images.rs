@@ -6,7 +6,7 @@ use shoal_core::holders::{self, ContentKey, Needed, Told, Wanted};
 use shoal_core::rate::of_log;
 use shoal_core::store::removed_image;
 use shoal_proto::NodeId;
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
     BlobSource, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, FindBlobRequest,
     FindBlobResponse, ImageReport, KnownImage, TellRemovedImagesRequest,

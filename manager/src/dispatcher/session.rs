@@ -9,7 +9,7 @@ use shoal_core::liveness::Turn;
 use shoal_core::rate::Allowance;
 use shoal_core::session::Session;
 use shoal_proto::NodeId;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
     AgentMessage, Heartbeat, HeartbeatAck, ManagerMessage, Welcome, agent_message,

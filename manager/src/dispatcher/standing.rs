@@ -7,7 +7,7 @@ use shoal_core::catalog::Audience;
 use shoal_core::settings::Settings;
 use shoal_core::store::{Event, Node, Object, Store};
 use shoal_proto::NodeId;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{NodeRole, Standing};
 
 use crate::ca::{ClusterCa, ca_digests};

@@ -225,7 +225,7 @@ impl Agent {
                 self.is_welcome = true;
                 self.heard = world.now;
                 if let Some(lease) = welcome.standing.and_then(|standing| standing.lease) {
-                    self.lease_length = shoal_proto::time::std_duration(&lease);
+                    self.lease_length = shoal_proto::api::time::std_duration(&lease);
                 }
                 // What an earlier session has said may still be on its way into the store.
                 let inventory = agent_message::Message::Inventory(Inventory::default());

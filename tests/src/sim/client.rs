@@ -11,7 +11,7 @@ use shoal_core::node::{self, NodeUpdate};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Change, Changes, Service, Store};
 use shoal_manager::raft::ProposeError;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{
     ContainerSpec, GenericReservation, GlobalJobMode, GlobalMode, NetworkAttachmentSpec,
     NetworkSpec, NodeAvailability, NodeRole, Placement, PortSpec, PublishMode, ReplicatedJobMode,

@@ -11,7 +11,7 @@ use shoal_core::settings::Settings;
 use shoal_core::store::Store;
 use shoal_manager::raft::Commit;
 use shoal_proto::NodeId;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{Assignments, ManagerMessage, Standing, Welcome};
 

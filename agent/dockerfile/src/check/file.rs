@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::near::did_you_mean;
+use shoal_proto::text::suggest::did_you_mean;
 
 use super::Log;
 use crate::diagnostic::{Place, shortened};

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{BuildSpec, BuildWarning};
 
 use super::arguments;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildLog, BuildProgress, BuildStep, BuildWarning, KeptFiles};

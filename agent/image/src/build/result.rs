@@ -11,7 +11,7 @@ use rustix::fs::FileType;
 use serde_json::{Map, Value, json};
 use shoal_dockerfile::RunConfig;
 use shoal_files::Packer;
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::BuildSpec;
 
 use super::error::BuildError;

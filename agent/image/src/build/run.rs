@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::Ulimit;
 use tokio::sync::mpsc;
 

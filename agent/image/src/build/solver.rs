@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use serde_json::{Map, Value};
 use shoal_dockerfile::{Dockerfile, Instruction, Kind, Origin, Place, Plan, RunConfig, StageState};
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::BuildSpec;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use shoal_dockerfile::{
     Add, Copy, Files as Copied, Ignore, Instruction, Kind, Origin, Place, RunConfig, StageState,
 };
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 
 use super::chmod::Chmod;
 use super::context::Opened;

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use shoal_proto::image_name::CLUSTER;
+use shoal_proto::spec::image_name::CLUSTER;
 
 use super::{Mirror, RegistryError};
 use crate::signature::Signers;

@@ -11,7 +11,7 @@ use super::tls::is_authority;
 use crate::digest::Digest;
 use crate::reference::Reference;
 use shoal_files::excerpt::excerpt;
-use shoal_proto::image_name::CLUSTER;
+use shoal_proto::spec::image_name::CLUSTER;
 
 /// Why a registry did not give what was asked for.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use shoal_proto::platform::Platform;
+use shoal_proto::spec::platform::Platform;
 
 use crate::digest::Digest;
 use crate::error::ImageError;

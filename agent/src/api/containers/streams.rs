@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use shoal_proto::time::{system_time, timestamp};
+use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::attach_request::Part as AttachPart;
 use shoal_proto::v1::attach_response::Part;
 use shoal_proto::v1::exec_stream_request::Part as ExecPart;

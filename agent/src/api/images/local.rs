@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::str::FromStr;
 
 use shoal_image::{ImageError, PruneOptions, Reference, Removed};
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1;
 use shoal_proto::v1::{ArchivePart, ImageArchive, ImageLayer};
 use tokio::sync::mpsc;

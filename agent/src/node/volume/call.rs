@@ -8,7 +8,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use rustix::mount::{FsOpenFlags, fsconfig_set_flag, fsconfig_set_string, fsopen};
-use shoal_proto::volume::{Kind, Source};
+use shoal_proto::spec::volume::{Kind, Source};
 
 /// A server accepts a connection by then, or is taken for missing: the kernel would try for minutes.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -200,7 +200,7 @@ mod tests {
         let options = [("type", kind), ("device", device), ("o", options)];
         let options: BTreeMap<String, String> =
             options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        Call::of(&shoal_proto::volume::source(&options).unwrap()).unwrap()
+        Call::of(&shoal_proto::spec::volume::source(&options).unwrap()).unwrap()
     }
 
     /// This kernel may have none of them.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use nix::mount::{MntFlags, umount2};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use rustix::io::Errno;
-use shoal_proto::volume::{Kind, Source};
+use shoal_proto::spec::volume::{Kind, Source};
 
 use super::call::Call;
 use super::holders::Holders;

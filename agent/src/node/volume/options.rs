@@ -7,8 +7,8 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use shoal_files::MountTable;
+use shoal_proto::spec::volume::{self, Kind, Source};
 use shoal_proto::v1::{Mount, VolumeOptions};
-use shoal_proto::volume::{self, Kind, Source};
 
 use super::{FILES, VolumeError, Volumes};
 

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use shoal_network as net;
-use shoal_proto::dual_stack::Pairs;
+use shoal_proto::net::dual_stack::Pairs;
 use shoal_proto::v1::{
     Container, Endpoint, Network, NetworkAttachment, NetworkAttachmentSpec, Peer, PortProtocol,
     PortSpec, PublishMode, ServiceFrontend, Task,

@@ -10,9 +10,10 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use serde_json::json;
+use shoal_proto::ByteSize;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::build_output::Kind;
 use shoal_proto::v1::{BuildDone, BuildSpec, Platform, Ulimit};
-use shoal_proto::{ByteSize, image_name};
 
 use super::context::{Archive, Contexts, Held, Piped, Script, Source, is_address, limited, piped};
 use super::export::{Export, Target, around_result};

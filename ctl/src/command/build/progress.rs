@@ -8,7 +8,7 @@ mod steps;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::ValueEnum;
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::build_progress::Progress;
 
 use crate::output::{self, Frame};

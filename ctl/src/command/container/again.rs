@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::SystemTime;
 
 use shoal_proto::Timestamp;
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::{
     AttachResponse, ContainerLogsRequest, LogEntry, LogStream, WaitContainerRequest,

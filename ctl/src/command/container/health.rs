@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use shoal_proto::time::proto_duration;
+use shoal_proto::ProtoDuration;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::units::duration;
 use shoal_proto::v1::HealthCheck;
-use shoal_proto::{ProtoDuration, duration};
 
 /// The first word of a check that says that there is none.
 const OFF: &str = "NONE";

@@ -5,8 +5,8 @@ mod home;
 use std::collections::BTreeMap;
 
 use prost::Message;
-use shoal_proto::companion::OF_SERVICE;
-use shoal_proto::template::{Facts, expand, is_meant};
+use shoal_proto::spec::colocation::OF_SERVICE;
+use shoal_proto::spec::template::{Facts, expand, is_meant};
 use shoal_proto::v1::{
     ContainerConfig, ContainerNetwork, ContainerSpec, GetServiceRequest, ListNetworksRequest,
     NetworkSpec, Service, TaskSpec,

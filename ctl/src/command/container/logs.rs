@@ -52,7 +52,7 @@ fn details(found: InspectContainerResponse) -> String {
     let of_image = of_image.filter_map(|entry| entry.as_str().map(str::to_owned));
     let env: Vec<String> = of_image.chain(spec.env).collect();
     let options = spec.log.unwrap_or_default().options;
-    attributes(&shoal_proto::log::attributes(&options, &labels, &env))
+    attributes(&shoal_proto::spec::log::attributes(&options, &labels, &env))
 }
 
 pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<ExitCode> {

@@ -6,11 +6,12 @@ mod filter;
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_proto::ByteSize;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     ContainerMountInfo, ContainerStateInfo, ContainerStatus, ContainerSummary, GetNetworkRequest,
     Health, ListContainersRequest,
 };
-use shoal_proto::{ByteSize, image_name};
 
 use super::port;
 use crate::client::Client;

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use shoal_proto::tmpfs;
+use shoal_proto::spec::tmpfs;
+use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{Mount, MountType};
-use shoal_proto::volume::{self, Kind};
 
 use crate::command::switch;
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use anyhow::bail;
-use shoal_proto::interface;
+use shoal_proto::net::interface;
 use shoal_proto::v1::{ContainerNetwork, InterfaceSpec};
 
 /// What one `--network` says.

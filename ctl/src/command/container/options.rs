@@ -5,11 +5,12 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::Args;
+use shoal_proto::ProtoDuration;
+use shoal_proto::net::resolver;
 use shoal_proto::v1::{
     ContainerConfig, ContainerRestart, ContainerRestartPolicy, ContainerSpec, Mount, Platform,
     Ulimit,
 };
-use shoal_proto::{ProtoDuration, resolver};
 
 use super::access::Access;
 use super::health::Health;

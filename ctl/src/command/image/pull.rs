@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
-use shoal_proto::image_name;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::pull_image_progress::Progress;
 use shoal_proto::v1::{Platform, PullImageRequest};
 use tokio_stream::StreamExt;

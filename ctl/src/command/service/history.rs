@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde_json::Value;
-use shoal_proto::json;
+use shoal_proto::api::json;
 use shoal_proto::v1::{GetServiceRequest, ServiceRevision, ServiceSpec};
 
 use crate::client::Client;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use shoal_proto::image_name;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{ListServicesRequest, ServiceSummary};
 
 use super::mode;

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use shoal_proto::duration;
+use shoal_proto::units::duration;
 use shoal_proto::v1::Service;
 
 use crate::client::Client;

@@ -12,7 +12,7 @@ use std::path::Path;
 use anyhow::bail;
 use prost::Message;
 use shoal_compose::{ProjectPath, Stack};
-use shoal_proto::host_path::names_file;
+use shoal_proto::spec::host_path::names_file;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     Dependency, DependencyCondition, GetInfoRequest, ListNodesRequest, ListServicesRequest, Mount,

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use anyhow::{anyhow, bail};
 use clap::{Args, ValueEnum};
 use shoal_compose::{ServiceBuild, Stack};
-use shoal_proto::image_name;
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     BuildDone, ListNodesRequest, Platform, PullPolicy, ResolveImageRequest, ServiceSpec, TaskSpec,
 };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::Args;
 use shoal_compose::{PayloadFile, Stack};
-use shoal_proto::duration;
+use shoal_proto::units::duration;
 use shoal_proto::v1::{
     AwaitedService, DeployStackRequest, ListServicesRequest, RegistryLogin, RemoveServiceRequest,
     RenamedService, ServiceSpec, StackSpec,

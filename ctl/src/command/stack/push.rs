@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use shoal_compose::{ServiceBuild, Stack};
-use shoal_proto::image_name::{DOCKER_HUB, split_registry};
+use shoal_proto::spec::image_name::{DOCKER_HUB, split_registry};
 
 use super::build::chosen;
 use super::files::{Files, Loaded};

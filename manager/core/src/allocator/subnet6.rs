@@ -4,7 +4,7 @@
 use std::net::Ipv6Addr;
 
 use ipnet::Ipv6Net;
-use shoal_proto::dual_stack;
+use shoal_proto::net::dual_stack;
 use shoal_proto::v1::NetworkSpec;
 
 use super::routed::Routed;

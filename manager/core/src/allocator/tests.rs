@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{EndpointMode, NodeState, PortProtocol, PortSpec, TaskState};
 use shoal_proto::{NetworkId, ServiceId, TaskId};
 

@@ -8,7 +8,7 @@ mod spread;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::PayloadId;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     Dependency, DependencyCondition, GenericReservation, GenericResource, GlobalMode, NodeState,

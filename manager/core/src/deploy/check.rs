@@ -11,12 +11,13 @@ use std::time::SystemTime;
 
 use ipnet::IpNet;
 
-use shoal_proto::companion::OF_SERVICE;
+use shoal_proto::net::{dual_stack, resolver};
+use shoal_proto::spec::colocation::OF_SERVICE;
+use shoal_proto::spec::volume;
 use shoal_proto::v1::{
     ContainerSpec, GenericReservation, MountType, NetworkSpec, PayloadKind, PortProtocol, PortSpec,
     ServiceSpec, StackSpec, TaskSpec, service_mode,
 };
-use shoal_proto::{dual_stack, resolver, volume};
 
 use super::DeployError;
 use crate::name::{NAME_RULE, is_name};

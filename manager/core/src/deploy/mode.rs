@@ -1,7 +1,7 @@
 //! Services without a network of the cluster's: on their node's own (`host`), or on none at all. Both are
 //! asked for as networks, as in Swarm, or by `network_mode`, as in compose files.
 
-use shoal_proto::companion::OF_SERVICE;
+use shoal_proto::spec::colocation::OF_SERVICE;
 use shoal_proto::v1::ServiceSpec;
 
 use super::check::{SpecError, broken};

@@ -832,7 +832,7 @@ fn the_same_file_again_goes_on_with_what_pauses() {
     web.update.set_state(shoal_proto::v1::UpdateState::Paused);
     let mut held = task(1, &web, 1);
     let later = cluster.now + std::time::Duration::from_secs(60);
-    held.not_before = Some(shoal_proto::time::timestamp(later));
+    held.not_before = Some(shoal_proto::api::time::timestamp(later));
     cluster.put(web);
     cluster.put(held);
     assert_eq!(deploy(&mut cluster, &spec).unwrap().updated, ["app_web"]);

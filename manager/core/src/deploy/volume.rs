@@ -1,7 +1,7 @@
 //! Volumes of a stack against what the nodes have.
 
+use shoal_proto::spec::volume::{self, Kind, Source};
 use shoal_proto::v1::{StackSpec, StackVolume};
-use shoal_proto::volume::{self, Kind, Source};
 
 use super::DeployError;
 use crate::store::{Stack, Store};

@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::Timestamp;
-use shoal_proto::time::{system_time, timestamp};
+use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{Inventory, NodeDescription, NodeState, TakenPort};
 
 use crate::context::Context;

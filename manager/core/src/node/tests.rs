@@ -57,7 +57,7 @@ fn a_node_goes_when_it_is_down_or_by_force_and_its_tasks_with_it() {
 #[test]
 fn a_node_is_refused_as_long_as_a_certificate_of_an_earlier_setting_is_good() {
     let (mut cluster, year) = (Cluster::default(), Duration::from_hours(365 * 24));
-    let former_validity = Some(shoal_proto::time::proto_duration(year));
+    let former_validity = Some(shoal_proto::api::time::proto_duration(year));
     let state = ClusterState { former_validity, ..ClusterState::default() };
     cluster.put(store::Cluster { meta: Meta::default(), state });
     cluster.put(node(1));

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use shoal_proto::time::{std_duration, system_time, timestamp};
+use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::ConcurrencyPolicy;
 
 use crate::context::{Context, earliest};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::time::{apart, std_duration, system_time, timestamp};
+use shoal_proto::api::time::{apart, std_duration, system_time, timestamp};
 use shoal_proto::v1::{Health, RestartCondition, RestartPolicy, TaskState};
 
 use crate::context::Context;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_proto::ServiceId;
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{RestartCondition, TaskState, UpdateState};
 
 use super::restart::{Decision, MAX_ENDS, decide, ended_well, is_done};

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::time::{std_duration, system_time};
+use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{
     TaskState, UpdateConfig, UpdateFailureAction, UpdateOrder, UpdateState, UpdateStatus,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::time::{apart, system_time};
+use shoal_proto::api::time::{apart, system_time};
 use shoal_proto::v1::{
     GenericReservation, GenericResource, MountType, Resources, TaskSpec, TaskState,
 };

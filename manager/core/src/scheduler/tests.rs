@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::TaskId;
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
     NodeAvailability, NodeRole, NodeState, Placement, Platform, PortProtocol, PortSpec, Resources,
     TaskState,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use imbl::Vector;
 use shoal_proto::Timestamp;
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
     Author, ClusterState, HistoryAttribute, HistoryEntry, RemovedImage, TaskState, UpdateState,
 };

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use ipnet::{IpNet, Ipv6Net};
-use shoal_proto::dual_stack::Pairs;
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
+use shoal_proto::net::dual_stack::Pairs;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     ClusterState, GenericResource, JobStatus, NodeDescription, NodeRole, NodeSpec, NodeStatus,

@@ -4,10 +4,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use shoal_proto::Timestamp;
+use shoal_proto::api::json;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildProgress, BuildStep};
-use shoal_proto::{Timestamp, json};
 
 use crate::when;
 

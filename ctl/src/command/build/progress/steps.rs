@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::ByteSize;
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildLog, BuildStep};
 

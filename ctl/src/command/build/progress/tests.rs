@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildLog, BuildStep, BuildWarning};
 

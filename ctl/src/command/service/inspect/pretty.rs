@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::time::std_duration;
+use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     Affinity, ConcurrencyPolicy, ContainerSpec, EndpointMode, MountType, PayloadKind, Placement,

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Args;
-use shoal_proto::duration;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::units::duration;
 use shoal_proto::v1::{ContainerSpec, Mount, PayloadReference, Ulimit};
 
 use super::words::Words;

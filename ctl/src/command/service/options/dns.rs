@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use clap::Args;
-use shoal_proto::resolver;
+use shoal_proto::net::resolver;
 use shoal_proto::v1::ContainerSpec;
 
 use super::put;

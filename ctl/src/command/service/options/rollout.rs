@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use shoal_proto::duration;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::units::duration;
 use shoal_proto::v1::{UpdateConfig, UpdateFailureAction, UpdateOrder};
 
 use super::edit;

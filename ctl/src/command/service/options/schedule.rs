@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
-use shoal_proto::duration;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::units::duration;
 use shoal_proto::v1::{ConcurrencyPolicy, Schedule};
 
 /// The schedule.

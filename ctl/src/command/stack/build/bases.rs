@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::env::consts::ARCH;
 
 use shoal_dockerfile::{Dockerfile, Kind, Origin, PlanOptions};
-use shoal_proto::image_name;
+use shoal_proto::spec::image_name;
 
 use crate::command::build::run::Job;
 use crate::command::platform::platform;

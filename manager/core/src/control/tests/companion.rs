@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     GlobalMode, NodeAvailability, Placement, ReplicatedJobMode, RestartCondition, RestartPolicy,

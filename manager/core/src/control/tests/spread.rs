@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proptest::prelude::any;
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{Placement, UpdateConfig, UpdateOrder, UpdateState};
 
 use super::Leader;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     GlobalMode, JobStatus, NodeState, ReplicatedJobMode, RestartPolicy, Schedule, TaskStatus,

@@ -4,7 +4,7 @@ mod properties;
 
 use std::time::Duration;
 
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::Placement;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{

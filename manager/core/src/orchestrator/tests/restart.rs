@@ -4,7 +4,7 @@ mod properties;
 
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::time::{proto_duration, system_time, timestamp};
+use shoal_proto::api::time::{proto_duration, system_time, timestamp};
 use shoal_proto::v1::{Health, RestartCondition, RestartPolicy, TaskState, TaskStatus};
 use shoal_proto::{ProtoDuration, TaskId};
 

@@ -6,7 +6,7 @@ mod properties;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::time::proto_duration;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{
     NodeState, RestartCondition, RestartPolicy, ServiceSpec, TaskState, UpdateConfig,
     UpdateFailureAction, UpdateOrder, UpdateState,
@@ -109,7 +109,7 @@ impl Script {
         let mut status = self.cluster.store.task(id).unwrap().status.clone();
         status.set_state(state);
         status.error = "exit code 1".to_owned();
-        status.since = Some(shoal_proto::time::timestamp(self.cluster.now));
+        status.since = Some(shoal_proto::api::time::timestamp(self.cluster.now));
         self.cluster.apply(vec![crate::store::Change::Report { task: id, status }]);
         self.look();
     }

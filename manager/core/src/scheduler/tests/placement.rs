@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
     Affinity, ContainerSpec, Mount, MountType, NodeState, Placement, PlacementStrategy, Platform,
     Resources, TaskState,
@@ -261,7 +261,7 @@ fn a_volume_that_nobody_has_is_made_anywhere() {
 #[test]
 fn an_image_goes_where_its_platform_is() {
     let of = |text: &str| -> Platform {
-        text.parse::<shoal_proto::platform::Platform>().unwrap().into()
+        text.parse::<shoal_proto::spec::platform::Platform>().unwrap().into()
     };
     for (platform, expected) in [("linux/arm64", [2, 3]), ("linux/arm/v6", [4, 5])] {
         let mut cluster = Cluster::default();

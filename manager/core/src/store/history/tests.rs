@@ -1,6 +1,6 @@
 //! What is remembered, and for how long.
 
-use shoal_proto::time::timestamp;
+use shoal_proto::api::time::timestamp;
 
 use super::*;
 use crate::store::Change;

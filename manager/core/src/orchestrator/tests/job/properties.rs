@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use proptest::prelude::any;
 use proptest::sample::select;
 use shoal_proto::TaskId;
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{ConcurrencyPolicy, JobStatus, RestartPolicy, TaskState};
 
 use super::super::place;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::sample::select;
-use shoal_proto::time::system_time;
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{RestartCondition, RestartPolicy, TaskState};
 
 use super::{reconcile, seconds};

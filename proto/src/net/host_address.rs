@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net};
 
+use crate::net::{dual_stack, ip_range};
 use crate::v1::NetworkSpec;
-use crate::{dual_stack, ip_range};
 
 /// Why no container can have an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

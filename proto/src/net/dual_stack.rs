@@ -2,15 +2,15 @@
 //! is as far from the start of the IPv6 range as it is from the start of the IPv4 range, so that both
 //! belong to one holder.
 
-mod pairs;
+mod address_pairs;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
 
-pub use pairs::{Pairs, pair};
+pub use address_pairs::{Pairs, pair};
 
-use crate::ip_range;
+use crate::net::ip_range;
 use crate::v1::{AddressPair, NetworkSpec};
 
 /// The longest prefix of an IPv6 range beside an IPv4 range that the cluster chooses: that has far fewer addresses.

@@ -8,7 +8,7 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use super::{DualStackError, asked, first, second};
-use crate::ip_range;
+use crate::net::ip_range;
 use crate::v1::{AddressPair, NetworkSpec};
 
 /// The IPv4 addresses of a network whose IPv6 one is another than that at the same place. That one goes to the

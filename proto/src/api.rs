@@ -1,0 +1,10 @@
+//! Helpers for the generated API messages: IDs, task states, timestamps and JSON encoding.
+//!
+//! Performs no I/O and may depend on any other module of this crate.
+
+pub(crate) mod assignments;
+pub(crate) mod credentials;
+pub mod id;
+pub mod json;
+pub(crate) mod task_state;
+pub mod time;

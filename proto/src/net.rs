@@ -1,0 +1,12 @@
+//! Network settings shared by the CLI, managers and agents: addresses, ports, MTU and DNS.
+//!
+//! Performs no I/O. May depend on the API messages, `units` and `text`.
+
+pub mod dual_stack;
+pub mod host_address;
+pub mod interface;
+pub mod ip_range;
+pub mod mac;
+pub mod mtu;
+pub(crate) mod port;
+pub mod resolver;

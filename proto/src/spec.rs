@@ -1,0 +1,13 @@
+//! Parsing and validation of the fields of container and service specs.
+//!
+//! May depend on the API messages, `units` and `text`.
+
+pub mod colocation;
+pub mod host_path;
+pub mod image_name;
+pub mod log;
+pub mod platform;
+pub mod signal;
+pub mod template;
+pub mod tmpfs;
+pub mod volume;

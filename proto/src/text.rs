@@ -1,0 +1,6 @@
+//! Building blocks for error messages: source diagnostics and "did you mean" suggestions.
+//!
+//! Independent of the API messages.
+
+pub mod diagnostic;
+pub mod suggest;
