@@ -2,13 +2,13 @@
 
 mod cluster;
 mod control;
-mod history;
+mod error;
+mod events;
 mod info;
 mod logs;
 mod networks;
 mod nodes;
 mod payloads;
-mod refusal;
 mod rollout;
 mod services;
 mod stacks;
@@ -25,11 +25,10 @@ use tonic::{Request, Status};
 
 pub use info::NodeInfo;
 
-use crate::change;
 use crate::join::NodeCa;
 use crate::logs::LogBroker;
 use crate::raft::Raft;
-use crate::read;
+use crate::{linearizable_read, transaction};
 
 /// A request's metadata may say how fresh an answer has to be.
 const READ: &str = "shoal-read";
@@ -70,7 +69,7 @@ impl Api {
 
     /// The state with everything committed before the request.
     async fn store(&self) -> Result<Store, Status> {
-        read::barrier(&self.shared.raft).await
+        linearizable_read::barrier(&self.shared.raft).await
     }
 
     /// The same, or what is known here when the request says that this will do.
@@ -90,6 +89,6 @@ impl Api {
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
     ) -> Result<(T, Store), Status> {
         let (author, raft) = (self.author.as_ref(), &self.shared.raft);
-        change::commit_for(author, raft, self.store().await?, decide).await
+        transaction::commit_for(author, raft, self.store().await?, decide).await
     }
 }

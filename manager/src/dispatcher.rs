@@ -1,11 +1,11 @@
 //! The agents' sessions: heartbeats and statuses up, assignments down.
 
-mod calls;
-mod feed;
+mod commit_feed;
+mod concurrency_limit;
 mod images;
+mod node_membership;
 mod reports;
 mod session;
-mod standing;
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,14 +34,14 @@ use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::change;
 use crate::join::{check_protocol, missing};
 use crate::logs::{LogBroker, own_line};
 use crate::peers::Peers;
 use crate::raft::Raft;
 use crate::throttle::Throttle;
-pub(crate) use calls::Bounded;
-use feed::Feed;
+use crate::transaction;
+use commit_feed::Feed;
+pub(crate) use concurrency_limit::Bounded;
 use reports::Writer;
 
 /// How often an agent says that it is there.
@@ -228,10 +228,11 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             .map_err(|error: shoal_proto::IdError| Status::invalid_argument(error.to_string()))?;
         let wanted = Placement { node, id, names, networks, running };
         let store = self.shared.raft.store();
-        let (placed, _) = change::commit(&self.shared.raft, store, |store, context, changes| {
-            container::place(store, &wanted, context, changes).map_err(not_placed)
-        })
-        .await?;
+        let (placed, _) =
+            transaction::commit(&self.shared.raft, store, |store, context, changes| {
+                container::place(store, &wanted, context, changes).map_err(not_placed)
+            })
+            .await?;
         let networks = placed.iter().map(Into::into).collect();
         Ok(Response::new(PlaceContainerResponse { networks }))
     }
@@ -378,6 +379,6 @@ impl Dispatcher {
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<(), Status>,
     ) -> Result<(), Status> {
         let store = self.shared.raft.store();
-        change::commit(&self.shared.raft, store, decide).await.map(drop)
+        transaction::commit(&self.shared.raft, store, decide).await.map(drop)
     }
 }

@@ -19,13 +19,13 @@ use shoal_proto::{NodeId, PROTOCOL};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
+use crate::bootstrap::{joined, secret};
 use crate::ca::{CLOCK_SKEW, ClusterCa, JoinToken, NodeIdentity, is_same_secret};
-use crate::change;
-use crate::founding::{joined, secret};
+use crate::linearizable_read::{self, no_leader};
 use crate::peers::Peers;
 use crate::raft::Raft;
-use crate::read::{self, no_leader};
 use crate::throttle::Throttle;
+use crate::transaction;
 
 /// Bytes of a request of one who has shown nothing yet.
 pub(crate) const MAX_REQUEST: usize = 8 << 10;
@@ -87,15 +87,16 @@ impl NodeCa {
         rotate: bool,
         author: Option<&Author>,
     ) -> Result<JoinToken, Status> {
-        let store = read::barrier(&self.raft).await?;
-        let decided = change::commit_for(author, &self.raft, store, |store, context, changes| {
-            let mut cluster = (**store.cluster().ok_or_else(not_founded)?).clone();
-            if rotate {
-                *secret_of(&mut cluster.state, role) = secret(context.bits());
-                changes.update(context, cluster.clone());
-            }
-            token(&cluster.state, role)
-        });
+        let store = linearizable_read::barrier(&self.raft).await?;
+        let decided =
+            transaction::commit_for(author, &self.raft, store, |store, context, changes| {
+                let mut cluster = (**store.cluster().ok_or_else(not_founded)?).clone();
+                if rotate {
+                    *secret_of(&mut cluster.state, role) = secret(context.bits());
+                    changes.update(context, cluster.clone());
+                }
+                token(&cluster.state, role)
+            });
         Ok(decided.await?.0)
     }
 
@@ -115,8 +116,8 @@ impl NodeCa {
         };
         // Whoever has no token is to cause no work.
         role_in(&self.raft.store())?;
-        let store = read::barrier(&self.raft).await?;
-        change::commit(&self.raft, store, |store, context, changes| {
+        let store = linearizable_read::barrier(&self.raft).await?;
+        transaction::commit(&self.raft, store, |store, context, changes| {
             let role = role_in(store)?;
             check_name(store, name)?;
             observed::check_name("the address", address)
@@ -265,7 +266,7 @@ impl node_ca_server::NodeCa for NodeCa {
         check_clock(&request)?;
         let (node, store) = match caller {
             Some(caller) => {
-                let store = read::barrier(&self.raft).await?;
+                let store = linearizable_read::barrier(&self.raft).await?;
                 let node = store.node(caller).ok_or_else(|| missing(&store, caller))?;
                 ((**node).clone(), store)
             }

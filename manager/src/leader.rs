@@ -10,10 +10,10 @@ use shoal_core::store::Store;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
 
+use crate::bootstrap::Founding;
 use crate::dispatcher::Dispatcher;
-use crate::founding::Founding;
 use crate::raft::{Commit, ProposeError, Raft};
-use crate::{membership, random, rotation};
+use crate::{ca_rotation, membership, random};
 
 /// What waits for a time is looked at as often at least: the clock may be set meanwhile.
 const LOOK: Duration = Duration::from_secs(60);
@@ -75,7 +75,7 @@ async fn lead(
     tokio::select! {
         () = control(raft) => {}
         () = membership::run(raft) => {}
-        () = rotation::run(raft) => {}
+        () = ca_rotation::run(raft) => {}
         () = dispatcher.watch_nodes(longer) => {}
     }
 }

@@ -3,17 +3,18 @@
 //! control API. It never sees containers, images or interfaces.
 
 mod api;
-pub mod author;
 pub mod backup;
+mod bootstrap;
 pub mod ca;
-mod change;
+mod ca_rotation;
+pub mod caller_identity;
 mod dispatcher;
 pub mod file;
-mod founding;
-mod gate;
 mod join;
 pub mod keys;
 mod leader;
+mod leader_proxy;
+mod linearizable_read;
 mod logs;
 mod manager;
 mod membership;
@@ -21,13 +22,12 @@ pub mod messages;
 mod peers;
 pub mod raft;
 mod random;
-mod read;
-mod rotation;
 mod throttle;
+mod transaction;
 mod transport;
 pub mod turns;
 
 pub use api::NodeInfo;
-pub use founding::{Founder, Founding};
-pub use gate::ControlGate;
+pub use bootstrap::{Founder, Founding};
+pub use leader_proxy::ControlGate;
 pub use manager::{Manager, ManagerConfig};

@@ -1,7 +1,7 @@
 //! Brings the logs of tasks from the nodes that have them to whoever reads: a subscription goes
 //! down the nodes' sessions, lines come back on streams of their own.
 
-mod progress;
+mod cursor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{LogEntry, LogOptions, LogSubscription, ManagerMessage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
-pub(crate) use progress::{Place, Progress};
+pub(crate) use cursor::{Place, Progress};
 
 /// Entries on their way to one reader; a node's stream waits when there are more.
 const BACKLOG: usize = 256;

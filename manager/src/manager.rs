@@ -17,18 +17,18 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
 use crate::api::{Api, NodeInfo};
-use crate::author::SignedApi;
+use crate::bootstrap::Founding;
 use crate::ca::{ClusterCa, Credentials, NodeCertificate};
+use crate::caller_identity::SignedApi;
 use crate::dispatcher::{Bounded, Dispatcher};
-use crate::founding::Founding;
-use crate::gate::ControlGate;
 use crate::join::{self, NodeCa};
 use crate::keys::UnlockKey;
 use crate::leader;
+use crate::leader_proxy::ControlGate;
+use crate::linearizable_read::not_leader;
 use crate::logs::LogBroker;
 use crate::peers::Peers;
 use crate::raft::{self, Begin, DataKey, Raft, RaftConfig, RaftError};
-use crate::read::not_leader;
 use crate::transport::{self, RaftService, Sender, manager_identity};
 
 /// What a manager is started with.

@@ -8,8 +8,8 @@ use shoal_core::node;
 use shoal_core::store::Object;
 use tokio::sync::broadcast::error::RecvError;
 
-use crate::change;
 use crate::raft::{MemberChange, ProposeError, Raft};
+use crate::transaction;
 
 /// While a newcomer catches up, or after a step that failed.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -80,7 +80,7 @@ async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
 
 /// Makes workers of those that are to be and are in the group no more; whether there were any.
 async fn let_go(raft: &Raft, members: &BTreeSet<u64>) -> Result<bool, ProposeError> {
-    let change = change::commit(raft, raft.store(), |store, context, changes| {
+    let change = transaction::commit(raft, raft.store(), |store, context, changes| {
         node::let_go(store, members, context, changes);
         Ok(!changes.is_empty())
     });

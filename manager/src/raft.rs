@@ -5,18 +5,18 @@
 //! committed entries in order to [`Store`] is all that ever changes the store. All proposals that
 //! arrive while the disk is busy become one batch with one fsync.
 
-mod beginning;
-mod change;
-mod check;
+mod bootstrap;
 mod compaction;
+mod conf_change;
 mod driver;
-mod files;
+mod log_files;
+mod log_integrity;
 mod member;
-mod publish;
+mod pending_requests;
+mod shared_state;
 mod snapshot;
 mod storage;
-mod terms;
-mod waiting;
+mod term_cache;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -31,9 +31,9 @@ use shoal_proto::v1::Author;
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 pub use member::{Command, Member, Random, Stuck};
-pub use publish::Published;
+pub use pending_requests::Reply;
+pub use shared_state::Published;
 pub use shoal_seal::{DataKey, SealError};
-pub use waiting::Reply;
 
 use crate::random;
 use driver::{Driver, Order};

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use http::{Request, Response};
-use shoal_manager::author;
+use shoal_manager::caller_identity;
 use shoal_proto::v1::Author;
 use shoal_proto::v1::control_server::SERVICE_NAME;
 use tonic::Status;
@@ -42,7 +42,7 @@ impl Control {
 
     async fn serve(self, mut request: Request<Body>) -> Response<Body> {
         let author = self.author(&request);
-        author::sign(request.headers_mut(), &author);
+        caller_identity::sign(request.headers_mut(), &author);
         match self.role.now().await {
             Role::Manager(running) => match running.control.clone().oneshot(request).await {
                 Ok(answer) => answer,

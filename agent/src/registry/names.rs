@@ -9,7 +9,7 @@ use http::{HeaderMap, Request as HttpRequest, Response};
 use serde_json::json;
 use shoal_core::store::{Payload, Store};
 use shoal_image::Digest;
-use shoal_manager::{ControlGate, author};
+use shoal_manager::{ControlGate, caller_identity};
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::{
     Author, CreatePayloadRequest, PayloadKind, PayloadSpec, RemovePayloadRequest,
@@ -172,7 +172,7 @@ impl Call<'_> {
         };
         let mut headers = HeaderMap::new();
         let node = self.registry.shared.node.name.clone();
-        author::sign(&mut headers, &Author { user, node });
+        caller_identity::sign(&mut headers, &Author { user, node });
         let mut request = Request::new(message);
         *request.metadata_mut() = MetadataMap::from_headers(headers);
         request

@@ -15,10 +15,9 @@ use tokio_stream::Stream;
 use tonic::Status;
 
 use super::Api;
-use crate::backup;
 use crate::ca::ClusterCa;
 use crate::keys::UnlockKey;
-use crate::rotation;
+use crate::{backup, ca_rotation};
 
 /// Bytes of a backup in one message.
 const PART: usize = 1 << 20;
@@ -37,7 +36,7 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
         created_at: Some(meta.created_at),
         root_pem: cert(&state.root),
         next_root_pem: cert(&state.next_root),
-        waiting_for: rotation::waiting_for(store),
+        waiting_for: ca_rotation::waiting_for(store),
     })
 }
 

@@ -30,8 +30,8 @@ use shoal_proto::v1::{
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-use super::refusal::not_found;
-use super::{Api, cluster, history, logs, networks, nodes, payloads, rollout, view, watch};
+use super::error::not_found;
+use super::{Api, cluster, events, logs, networks, nodes, payloads, rollout, view, watch};
 
 #[tonic::async_trait]
 impl Control for Api {
@@ -316,7 +316,7 @@ impl Control for Api {
     ) -> Result<Response<Self::WatchHistoryStream>, Status> {
         self.store_for(&request).await?;
         let raft = self.shared.raft.clone();
-        Ok(Response::new(history::stream(raft, request.into_inner())))
+        Ok(Response::new(events::stream(raft, request.into_inner())))
     }
 
     type LogsStream = Pin<Box<dyn Stream<Item = Result<LogEntry, Status>> + Send>>;

@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 use tonic::Status;
 
 use super::Api;
-use super::refusal::not_found;
+use super::error::not_found;
 
 pub(super) fn refused(error: NetworkError) -> Status {
     let message = error.to_string();

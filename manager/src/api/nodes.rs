@@ -14,7 +14,7 @@ use shoal_proto::v1::{
 use tonic::{Response, Status};
 
 use super::Api;
-use super::refusal::not_found;
+use super::error::not_found;
 use crate::raft::Raft;
 
 /// The node that leads; none when nobody is known to.

@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::Status;
 
+use crate::linearizable_read;
 use crate::raft::{Commit, Raft};
-use crate::read;
 
 /// Changes in this time are looked at together.
 const PACE: Duration = Duration::from_millis(50);
@@ -118,7 +118,7 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
             let is_over = status.state() != RolloutState::UnderWay;
             // What is known here may be old by now.
             if !is_over && raft.status().leader == 0 {
-                status.reasons = vec![read::no_leader(&raft).message().to_owned()];
+                status.reasons = vec![linearizable_read::no_leader(&raft).message().to_owned()];
             }
             if told.as_ref() != Some(&status) {
                 told = Some(status.clone());

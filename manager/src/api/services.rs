@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 use tonic::Status;
 
 use super::Api;
-use super::refusal::{not_deployed, not_found};
+use super::error::{not_deployed, not_found};
 
 fn spec<T>(spec: Option<T>) -> Result<T, Status> {
     spec.ok_or_else(|| Status::invalid_argument("the request has no spec"))

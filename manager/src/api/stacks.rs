@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 };
 use tonic::Status;
 
-use super::refusal::{not_deployed, not_found, with_place};
+use super::error::{not_deployed, not_found, with_place};
 use super::{Api, payloads};
 
 /// What a node has to tell has come in this time.

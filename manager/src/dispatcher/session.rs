@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Status, Streaming};
 
-use super::{CHECK, Dispatcher, HEARTBEAT, standing};
+use super::{CHECK, Dispatcher, HEARTBEAT, node_membership};
 use crate::join::removed;
 
 type Outbound = Result<ManagerMessage, Status>;
@@ -125,7 +125,7 @@ async fn send(
     let newest = dispatcher.shared.raft.store().version();
     let feed = dispatcher.shared.feed.begin(node, newest).await;
     let news = feed.news();
-    let Some(mut told) = standing::of(&news.store, node) else { return };
+    let Some(mut told) = node_membership::of(&news.store, node) else { return };
     let welcome = Message::Welcome(Welcome {
         node_id: node.to_string(),
         heartbeat_period: Some(proto_duration(HEARTBEAT)),
@@ -169,7 +169,7 @@ async fn send(
         let Ok(mut permit) = outbound.reserve().await else { return };
         let news = feed.news();
         if news.standing {
-            let Some(now) = standing::of(&news.store, node) else {
+            let Some(now) = node_membership::of(&news.store, node) else {
                 permit.send(Err(removed(node)));
                 return;
             };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::member::{Command, Member, Stuck};
-use super::waiting::answer;
+use super::pending_requests::answer;
 use super::{ProposeError, Pulse};
 
 /// Commands taken in before the log is written, so that a flood can't starve it.

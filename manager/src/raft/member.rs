@@ -14,12 +14,12 @@ use raft::{CAMPAIGN_TRANSFER, Ready, SnapshotStatus, StateRole, Storage as _};
 use shoal_core::store::{Change, Conflict, Event, Origin, Store};
 use shoal_proto::v1::ChangeSet;
 
-use super::beginning::{begin_with, go_on_alone};
+use super::bootstrap::{begin_with, go_on_alone};
 use super::compaction::{Finished, Snapshots};
-use super::publish::{self, Published, Publisher};
+use super::pending_requests::{Reply, Waiting, answer};
+use super::shared_state::{self, Published, Publisher};
 use super::snapshot::SnapshotFiles;
 use super::storage::{LogStorage, Mark};
-use super::waiting::{Reply, Waiting, answer};
 use super::{
     Begin, Commit, Leadership, MemberChange, Members, Outbox, Outgoing, ProposeError, RaftConfig,
     RaftError, Status, snapshot,
@@ -126,7 +126,7 @@ impl Member {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&raft_config, storage, &logger)?;
         let status = Status { id: config.raft_id, ..Status::default() };
-        let (publisher, published) = publish::channel(store.clone(), status);
+        let (publisher, published) = shared_state::channel(store.clone(), status);
         let snapshots = Snapshots::new(files, config.snapshot_every, mark);
         let waiting = Waiting::new(random());
         let mut member = Self {

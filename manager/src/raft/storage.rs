@@ -11,10 +11,9 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, StorageError};
 use raft_engine::{Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
-use super::files::LogFiles;
-use super::snapshot;
-use super::terms::Terms;
-use super::{DataKey, Members, RaftError, check};
+use super::log_files::LogFiles;
+use super::term_cache::Terms;
+use super::{DataKey, Members, RaftError, log_integrity, snapshot};
 
 /// `raft-engine` keeps many groups in one log; Shoal has one.
 const GROUP: u64 = 1;
@@ -117,7 +116,7 @@ impl LogStorage {
         voter: Option<u64>,
         snapshot: Option<(Mark, Members)>,
     ) -> Result<Self, RaftError> {
-        check::log(dir)?;
+        log_integrity::log(dir)?;
         let config = raft_engine::Config {
             dir: dir.to_string_lossy().into_owned(),
             // Safe after the check above.
@@ -292,7 +291,7 @@ impl LogStorage {
     }
 
     /// Writes entries and raft's state in one record; on disk when it returns. No write goes
-    /// without a sync: that only the last record can be torn is what [`check`] builds on.
+    /// without a sync: that only the last record can be torn is what [`log_integrity`] builds on.
     pub(super) fn append(
         &mut self,
         entries: &[Entry],

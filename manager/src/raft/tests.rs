@@ -1,4 +1,4 @@
-mod damage;
+mod corruption;
 mod group;
 mod log;
 
@@ -11,7 +11,7 @@ use shoal_proto::StackId;
 use shoal_proto::v1::StackSpec;
 use tokio::sync::broadcast::error::RecvError;
 
-use super::waiting::Waiting;
+use super::pending_requests::Waiting;
 use super::*;
 use crate::random;
 

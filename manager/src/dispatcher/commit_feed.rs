@@ -11,7 +11,7 @@ use shoal_proto::NodeId;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 
-use super::standing;
+use super::node_membership;
 use crate::raft::Published;
 
 /// What sessions are made of.
@@ -178,7 +178,7 @@ async fn follow(raft: Published, feed: Arc<Feed>) {
                 Ok(commit) if commit.whole => break,
                 Ok(commit) => {
                     let news = catalog.observe(&commit.store, &commit.events);
-                    let standing = standing::touched_by(&commit.events);
+                    let standing = node_membership::touched_by(&commit.events);
                     feed.publish(commit.store, &catalog, &news, &standing);
                 }
                 Err(RecvError::Lagged(_)) => break,

@@ -9,8 +9,8 @@ use shoal_proto::v1::ClusterState;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::ca::{ClusterCa, ca_digests};
-use crate::change;
 use crate::raft::{ProposeError, Raft};
+use crate::transaction;
 
 /// After a step that could not be committed.
 const RETRY: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ fn next(store: &Store) -> Option<ClusterState> {
 pub(crate) async fn run(raft: &Raft) {
     let mut commits = raft.commits().1;
     loop {
-        let step = change::commit(raft, raft.store(), |store, context, changes| {
+        let step = transaction::commit(raft, raft.store(), |store, context, changes| {
             let Some((cluster, state)) = store.cluster().zip(next(store)) else { return Ok(None) };
             let done = state.next_root.is_none();
             changes.update(context, Cluster { state, ..(**cluster).clone() });

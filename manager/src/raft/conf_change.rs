@@ -7,7 +7,7 @@ use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry};
 
 use super::member::Member;
-use super::waiting::{Reply, answer};
+use super::pending_requests::{Reply, answer};
 use super::{MemberChange, Members, ProposeError, RaftError};
 
 /// A member that lacks no more entries than this has caught up.

@@ -14,7 +14,7 @@ use tonic::server::NamedService;
 use tower::{Service, ServiceExt};
 
 use crate::api::Api;
-use crate::gate::MAX_REQUEST;
+use crate::leader_proxy::MAX_REQUEST;
 
 const USER: &str = "shoal-user";
 const NODE: &str = "shoal-node";

@@ -9,8 +9,8 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::{ClusterState, NodeRole, NodeSpec, NodeState, NodeStatus};
 
 use crate::ca::ClusterCa;
-use crate::change;
 use crate::raft::{ProposeError, Raft};
+use crate::transaction;
 
 /// The first node of a cluster.
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ pub struct Founding {
 impl Founding {
     /// Writes what lacks, and returns when it is there.
     pub(crate) async fn carry_out(&self, raft: &Raft) -> Result<(), ProposeError> {
-        let write = change::commit(raft, raft.store(), |store, context, changes| {
+        let write = transaction::commit(raft, raft.store(), |store, context, changes| {
             self.write_missing(store, context, changes);
             Ok(())
         });

@@ -17,10 +17,10 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::{Service, ServiceExt};
 
-use crate::author::SignedApi;
+use crate::caller_identity::SignedApi;
+use crate::linearizable_read::{NOT_LEADER, PATIENCE, no_leader};
 use crate::peers::Peers;
 use crate::raft::{Leadership, Raft};
-use crate::read::{NOT_LEADER, PATIENCE, no_leader};
 
 /// How the names of requests begin that change nothing and need no leader.
 const READS: [&str; 4] = ["Get", "List", "Watch", "Backup"];

@@ -72,7 +72,7 @@ mod tests {
     use shoal_proto::v1::NodeSpec;
 
     use super::*;
-    use crate::founding::joined;
+    use crate::bootstrap::joined;
 
     fn touched(old: &Node, change: impl FnOnce(&mut Node)) -> (bool, bool) {
         let mut new = old.clone();
