@@ -1,40 +1,25 @@
 //! The commands, and what each is given.
 
-mod absent;
-mod all_nodes;
 mod build;
 mod cluster;
-mod complete;
 mod config;
-mod confirm;
-mod container;
+pub(crate) mod container;
 mod events;
 mod filter;
 mod image;
 mod info;
 mod inspect;
-mod late;
-mod listing;
 mod login;
 mod logs;
-mod manual;
-mod natural;
 mod network;
 mod node;
-mod outcome;
-mod page;
 mod payload;
-mod platform;
 mod prune;
 mod registry;
 mod secret;
 mod service;
-mod settings;
 mod stack;
-mod suggest;
-mod switch;
 mod system;
-pub(crate) mod taken;
 mod tasks;
 mod volume;
 
@@ -45,11 +30,14 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use crate::cli::lazy_args::Late;
+pub(crate) use crate::cli::unsupported::command as typed;
+use crate::cli::{
+    bool_flag, completion, docker_config, lazy_args, man_pages, suggest, unsupported,
+};
 use crate::client::{self, Client, Freshness};
-use crate::output;
-pub(crate) use absent::command as typed;
-use late::Late;
-pub(crate) use listing::{Ids, Listing};
+pub(crate) use crate::ui::listing::{Ids, Listing};
+use crate::ui::output;
 
 /// What people need first; the rest is in the list below it.
 const FIRST: &str = "To begin with:
@@ -187,11 +175,11 @@ enum Command {
     Container(container::Command),
     #[command(flatten)]
     Alone(container::Command),
-    Completion(complete::Completion),
+    Completion(completion::Completion),
     #[command(hide = true)]
-    Complete(complete::Complete),
+    Complete(completion::Complete),
     #[command(hide = true)]
-    Manual(manual::Manual),
+    Manual(man_pages::Manual),
 }
 
 impl Cli {
@@ -201,15 +189,15 @@ impl Cli {
     /// Nothing that there is, or somebody asks for help.
     pub(crate) fn read(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut words: Vec<OsString> = words.into_iter().collect();
-        if let Some(folder) = settings::folder(&words) {
-            crate::login::look_in(folder);
+        if let Some(folder) = docker_config::folder(&words) {
+            crate::host::credentials::look_in(folder);
         }
-        if let Some(host) = settings::host(&words) {
-            crate::foreign::ask(&host);
+        if let Some(host) = docker_config::host(&words) {
+            crate::host::untrusted_path::ask(&host);
         }
-        let command = switch::taught(late::made_for(&words, Self::command));
-        settings::add_prune_filters(&command, &mut words);
-        let command = settings::usual(command, &words);
+        let command = bool_flag::taught(lazy_args::made_for(&words, Self::command));
+        docker_config::add_prune_filters(&command, &mut words);
+        let command = docker_config::usual(command, &words);
         let read = command.try_get_matches_from(&words);
         let error = match read.and_then(|mut found| Self::from_arg_matches_mut(&mut found)) {
             Ok(mut cli) => {
@@ -228,7 +216,7 @@ impl Cli {
                 words.push("-h".into());
                 Self::try_parse_from(words).err().unwrap_or(error)
             }
-            _ => absent::explained(error, &words),
+            _ => unsupported::explained(error, &words),
         })
     }
 }
@@ -246,13 +234,13 @@ impl Command {
 }
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
-    crate::foreign::ask(&cli.host);
+    crate::host::untrusted_path::ask(&cli.host);
     // These need no agent.
     match &cli.command {
         Command::Version(args) => return info::version(&cli.host, args).await,
         Command::Completion(args) => return args.run().map(|()| ExitCode::SUCCESS),
         Command::Complete(args) => return args.run(&cli.host).await.map(|()| ExitCode::SUCCESS),
-        Command::Manual(args) => return manual::manual(args).map(|()| ExitCode::SUCCESS),
+        Command::Manual(args) => return man_pages::manual(args).map(|()| ExitCode::SUCCESS),
         Command::Stack(stack::Command::Config(config)) => {
             return config.run().map(|()| ExitCode::SUCCESS);
         }
@@ -344,7 +332,7 @@ mod tests {
     #[test]
     fn no_two_options_of_a_command_have_one_name() {
         Cli::command().debug_assert();
-        switch::taught(Cli::command()).debug_assert();
+        bool_flag::taught(Cli::command()).debug_assert();
     }
 
     /// The command with its fields, as Debug has them.

@@ -13,11 +13,11 @@ pub(crate) use local::{network, node_network, volume};
 
 use shoal_proto::{ProtoDuration, Timestamp};
 
-use crate::when;
+use crate::ui::time;
 
 /// RFC 3339; what has not been yet has Go's first moment.
 fn time(stamp: Option<&Timestamp>) -> String {
-    stamp.map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), when::rfc3339)
+    stamp.map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), time::rfc3339)
 }
 
 /// Nanoseconds, as Go has durations; 0 when unset.

@@ -1,17 +1,14 @@
 //! `ctl`: the command line of Shoal. One file a command; what they share is the connection, the
 //! printer and the wait for services to come up.
 
+mod cli;
 mod command;
 mod docker;
-mod follow;
-mod foreign;
-mod login;
-mod output;
+mod host;
 mod pin;
-mod resume;
+mod stream_resume;
 mod template;
-mod unfinished;
-mod when;
+mod ui;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -19,6 +16,7 @@ use std::process::ExitCode;
 use shoal_rpc::client;
 
 use command::Cli;
+use ui::output;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {

@@ -9,7 +9,8 @@ use shoal_proto::v1::{PullPolicy, ResolveImageRequest, ResolveImageResponse, Ser
 use tokio::task::JoinSet;
 
 use crate::client::Client;
-use crate::{login, output};
+use crate::host::credentials;
+use crate::ui::output;
 
 /// When it is looked up what an image's name means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -87,7 +88,7 @@ async fn ask(client: &Client, names: BTreeSet<String>) -> BTreeMap<String, Resol
     let mut asked = JoinSet::new();
     for name in names {
         let mut images = client.images.clone();
-        let login = login::for_image(&name);
+        let login = credentials::for_image(&name);
         asked.spawn(async move {
             let request = ResolveImageRequest { reference: name.clone(), login };
             (name, images.resolve_image(request).await)

@@ -2,23 +2,23 @@
 //! people see meanwhile is here. `ctl stack` builds its services' images with the same.
 
 pub(super) mod cache;
-mod call;
 pub(super) mod context;
-mod excerpt;
+mod context_manifest;
 mod export;
-mod list;
-mod moot;
+mod ignored_flags;
 pub(super) mod options;
 mod pack;
 pub(super) mod progress;
+mod request;
 pub(super) mod run;
 pub(super) mod secret;
+mod source_snippet;
 
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use super::late::Late;
+use crate::cli::lazy_args::Late;
 use crate::client::Client;
 
 /// Build an image from a Dockerfile.

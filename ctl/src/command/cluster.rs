@@ -16,7 +16,7 @@ use shoal_proto::v1::{
 };
 
 use crate::client::Client;
-use crate::output;
+use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -1,26 +1,26 @@
 //! Single containers on this node: `docker run` and its family.
 
-pub(super) mod access;
-mod again;
 mod commit;
 pub(super) mod copy;
 mod create;
+mod diff_export;
 mod exec;
-mod file;
+mod from_service;
 pub(super) mod health;
+pub(super) mod host_config;
+mod ignored_flags;
 pub(super) mod lifecycle;
-mod like;
 pub(super) mod limits;
+mod links_volumes_from;
 mod logs;
 pub(super) mod ls;
-mod moot;
 pub(super) mod mount;
 pub(super) mod network;
 pub(super) mod options;
-mod others;
 pub(super) mod port;
-mod published;
-pub(super) mod run;
+mod port_list;
+mod reattach;
+pub(crate) mod run;
 mod session;
 mod stats;
 pub(super) mod terminal;
@@ -35,7 +35,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::inspect::Inspect;
-use super::late::Late;
+use crate::cli::lazy_args::Late;
 use crate::client::Client;
 
 #[derive(Debug, Subcommand)]
@@ -85,7 +85,7 @@ pub(crate) enum Command {
     /// Show what containers use
     Stats(stats::Stats),
     /// Show the ports that a container publishes
-    Port(published::Port),
+    Port(port_list::Port),
     /// Copy files between a container and this machine: CONTAINER:PATH, or - for a tar archive
     Cp(copy::Copy),
     /// Show what has changed in a container's files since it was made
@@ -96,7 +96,7 @@ pub(crate) enum Command {
     /// Make an image of a container and of what was written in it
     Commit(commit::Commit),
     /// Write a container's whole file system as a tar archive
-    Export(file::Export),
+    Export(diff_export::Export),
     /// Remove all containers that don't run
     Prune(lifecycle::Prune),
 }
@@ -139,11 +139,11 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Exec(args) => exec::run(client, args).await,
         Command::Top(args) => top::run(client, args).await,
         Command::Stats(args) => stats::run(client, args).await,
-        Command::Port(args) => published::run(client, args).await,
+        Command::Port(args) => port_list::run(client, args).await,
         Command::Cp(args) => copy::run(client, args).await,
-        Command::Diff { container } => file::diff(client, container).await,
+        Command::Diff { container } => diff_export::diff(client, container).await,
         Command::Commit(args) => commit::run(client, args).await,
-        Command::Export(args) => file::export(client, args).await,
+        Command::Export(args) => diff_export::export(client, args).await,
         Command::Prune(args) => lifecycle::prune(client, args).await,
     }
 }

@@ -13,11 +13,11 @@ use tokio::sync::mpsc;
 use tonic::{Code, Response, Status, Streaming};
 
 use super::filter::{Filter, pass};
-use super::listing::Format;
 use crate::client::Client;
-use crate::resume::{RETRY, ask_again, is_over};
+use crate::stream_resume::{RETRY, ask_again, is_over};
 use crate::template::{Value, object};
-use crate::{output, when};
+use crate::ui::listing::Format;
+use crate::ui::{output, time};
 
 const KEYS: [&str; 16] = [
     "type",
@@ -58,10 +58,10 @@ pub(crate) struct Events {
     #[arg(short, long, value_name = "FILTER", value_parser = parse)]
     filter: Vec<Filter>,
     /// Begin with what has happened since then: a time, or an age such as 10m
-    #[arg(long, value_name = "TIME", value_parser = when::parse)]
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
     since: Option<Timestamp>,
     /// End with what has happened by then
-    #[arg(long, value_name = "TIME", value_parser = when::parse)]
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
     until: Option<Timestamp>,
     /// json: each as one line of JSON, as Docker has them; api: the same with the names of the gRPC API; or a
     /// template: '{{.Type}} {{.Actor.Attributes.name}}'
@@ -236,7 +236,7 @@ fn print(entry: &HistoryEntry, format: &Format) -> anyhow::Result<()> {
         let words = words.join(", ");
         return output::line(format!(
             "{} {kind} {action} {id} ({words})",
-            when::rfc3339_fixed(&time)
+            time::rfc3339_fixed(&time)
         ));
     }
     let attributes: BTreeMap<String, &String> =

@@ -1,11 +1,11 @@
 //! `ctl image`.
 
 pub(super) mod archive;
+mod archive_input;
 mod filter;
-mod given;
 pub(super) mod history;
 pub(super) mod import;
-mod layers;
+mod progress;
 pub(super) mod pull;
 pub(super) mod push;
 
@@ -21,16 +21,17 @@ use shoal_proto::v1::{
 use tonic::Code;
 
 use super::build::{self, Build};
-use super::confirm::confirm;
 use super::filter::Filter;
-use super::late::Late;
-use super::listing::{Row, Table};
-use super::outcome::Outcome;
 use super::prune::{Only, section, total};
-use super::{Ids, all_nodes, inspect};
+use super::{Ids, inspect};
+use crate::cli::all_nodes;
+use crate::cli::lazy_args::Late;
 use crate::client::Client;
 use crate::template::object;
-use crate::{output, when};
+use crate::ui::batch::Outcome;
+use crate::ui::confirm::confirm;
+use crate::ui::listing::{Row, Table};
+use crate::ui::{output, time};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -303,8 +304,8 @@ fn rows(image: &ImageSummary, whole: bool, with_digests: bool) -> Vec<Row> {
             "Tag": tag,
             "Digest": digest,
             "ID": &id,
-            "CreatedSince": when::ago(image.created.as_ref()),
-            "CreatedAt": when::go(image.created.as_ref()),
+            "CreatedSince": time::ago(image.created.as_ref()),
+            "CreatedAt": time::go(image.created.as_ref()),
             "Size": ByteSize(image.size).to_string(),
             "VirtualSize": ByteSize(image.size).to_string(),
             // As in Docker, which has them in `system df` alone.
@@ -387,7 +388,7 @@ mod tests {
             (request.labels, request.without_labels),
             (vec!["a=b".to_owned()], vec!["keep".to_owned()])
         );
-        let day_ago = when::parse("24h").unwrap().seconds;
+        let day_ago = time::parse("24h").unwrap().seconds;
         assert!((day_ago - 5..=day_ago).contains(&request.until.unwrap().seconds));
         for wrong in ["--filter=until=soon", "--filter=size=1"] {
             assert!(Line::try_parse_from(["ctl", wrong]).is_err(), "{wrong}");

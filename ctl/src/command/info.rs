@@ -12,8 +12,8 @@ use shoal_proto::v1::{
 
 use super::inspect::{Found, Look};
 use crate::client::{self, Client, Freshness};
-use crate::output;
 use crate::template::{Value, object};
+use crate::ui::output;
 
 /// Show the versions of ctl and of the agent.
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ pub(super) async fn version(host: &str, args: &Version) -> anyhow::Result<ExitCo
     }
     let platform = info.description.as_ref().and_then(|host| host.platform.clone());
     let platform = platform.unwrap_or_default();
-    let here = super::platform::platform(&format!("linux/{}", std::env::consts::ARCH));
+    let here = crate::cli::platform::platform(&format!("linux/{}", std::env::consts::ARCH));
     let here = here.unwrap_or_default();
     let shown = object! {
         "Client": object! { "Version": own, "Os": here.os, "Arch": here.architecture },

@@ -11,10 +11,10 @@ use serde_json::ser::{PrettyFormatter, Serializer};
 
 pub(crate) use find::{Kind, summary};
 
-use super::outcome::Outcome;
 use crate::client::Client;
-use crate::output;
 use crate::template::{Template, Value};
+use crate::ui::batch::Outcome;
+use crate::ui::output;
 
 /// Show all that is known of containers, images, networks, volumes, services, tasks, nodes, secrets or configs.
 #[derive(Debug, Args)]

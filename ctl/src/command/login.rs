@@ -15,7 +15,8 @@ use tonic::Code;
 
 use super::container::terminal::Raw;
 use crate::client::Client;
-use crate::{login, output};
+use crate::host::credentials;
+use crate::ui::output;
 
 /// Log in at a registry, so that its images can be had.
 ///
@@ -76,7 +77,7 @@ pub(super) async fn login(client: &mut Client, args: Login) -> anyhow::Result<Ex
     client.images.check_login(CheckLoginRequest { login: Some(login.clone()) }).await?;
     if args.cluster {
         keep_for_all(client, &login).await?;
-    } else if let Some(path) = login::keep(&login)? {
+    } else if let Some(path) = credentials::keep(&login)? {
         output::note(format!(
             "The password is in {} as it is, for you alone to read; a credential helper would encrypt it.",
             path.display()
@@ -89,7 +90,7 @@ pub(super) async fn login(client: &mut Client, args: Login) -> anyhow::Result<Ex
 
 /// Whether the login that the user has is still good: then there is nothing to ask for, as in Docker.
 async fn is_logged_in(client: &mut Client, registry: &str) -> bool {
-    let Some(login) = login::find(registry).ok().flatten() else { return false };
+    let Some(login) = credentials::find(registry).ok().flatten() else { return false };
     output::note("Authenticating with existing credentials...");
     let checked = client.images.check_login(CheckLoginRequest { login: Some(login) }).await;
     if let Err(status) = &checked {
@@ -137,7 +138,7 @@ pub(super) async fn logout(client: &mut Client, args: Logout) -> anyhow::Result<
     if args.cluster {
         let (kind, payload) = (PayloadKind::Login.into(), registry.clone());
         client.control.remove_payload(RemovePayloadRequest { kind, payload }).await?;
-    } else if !login::forget(&registry)? {
+    } else if !credentials::forget(&registry)? {
         output::note(format!("Not logged in at {registry}"));
         return Ok(ExitCode::SUCCESS);
     }
@@ -149,7 +150,7 @@ fn ask_for_name(registry: &str) -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
         bail!("there is no terminal to ask on; give -u/--username and --password-stdin");
     }
-    let known = login::find(registry).ok().flatten().map(|login| login.username);
+    let known = credentials::find(registry).ok().flatten().map(|login| login.username);
     let known = known.filter(|name| !name.is_empty()).unwrap_or_default();
     let shown = if known.is_empty() { String::new() } else { format!(" ({known})") };
     output::ask(format!("Username at {registry}{shown}: "))?;

@@ -12,8 +12,8 @@ use shoal_proto::v1::{
 use tokio_stream::StreamExt;
 
 use crate::client::Client;
-use crate::resume::{GAP, Place, Resume, ask_again, is_broken};
-use crate::{output, when};
+use crate::stream_resume::{GAP, Place, Resume, ask_again, is_broken};
+use crate::ui::{output, time};
 
 /// Which part of the logs.
 #[derive(Debug, Args)]
@@ -28,10 +28,10 @@ pub(crate) struct LogArgs {
     #[arg(short, long)]
     timestamps: bool,
     /// Lines not older than this: a time (2026-01-31T12:00:00Z) or an age (10m)
-    #[arg(long, value_parser = when::since)]
+    #[arg(long, value_parser = time::since)]
     since: Option<Timestamp>,
     /// Lines not newer than this: a time or an age
-    #[arg(long, value_parser = when::parse)]
+    #[arg(long, value_parser = time::parse)]
     until: Option<Timestamp>,
     /// Don't show which task each line is from
     #[arg(long, visible_alias = "raw")]
@@ -98,7 +98,7 @@ pub(super) async fn show(
     mut request: LogsRequest,
     args: &LogArgs,
 ) -> anyhow::Result<ExitCode> {
-    let follow = args.follow && when::is_to_come(args.until.as_ref());
+    let follow = args.follow && time::is_to_come(args.until.as_ref());
     request.options =
         Some(LogOptions { follow, tail: args.tail, since: args.since, until: args.until });
     let details = if args.details { details(client, &request).await? } else { Details::default() };
@@ -108,7 +108,7 @@ pub(super) async fn show(
     loop {
         let entry = tokio::select! {
             entry = entries.next() => entry.transpose(),
-            () = when::comes(args.until.as_ref()), if follow => return Ok(code),
+            () = time::comes(args.until.as_ref()), if follow => return Ok(code),
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
         };
         match entry {
@@ -174,7 +174,7 @@ pub(super) fn before(
 ) -> Vec<u8> {
     let mut line = head;
     if timestamps && let Some(time) = &entry.time {
-        line.extend(format!("{} ", when::rfc3339_fixed(time)).bytes());
+        line.extend(format!("{} ", time::rfc3339_fixed(time)).bytes());
     }
     if let Some(details) = details {
         line.extend(format!("{details} ").bytes());

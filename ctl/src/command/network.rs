@@ -16,15 +16,15 @@ use shoal_proto::v1::{
 };
 use tonic::Code;
 
-use super::confirm::confirm;
 use super::container::lifecycle::warn;
 use super::container::network::interface_of;
 use super::container::options::pairs;
 use super::inspect;
-use super::outcome::Outcome;
 use super::prune::{Only, section};
 use crate::client::Client;
-use crate::output;
+use crate::ui::batch::Outcome;
+use crate::ui::confirm::confirm;
+use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -15,14 +15,14 @@ use shoal_proto::v1::{
 use tonic::Status;
 
 use super::filter::{Filter, has_label, pass};
-use super::listing::{Row, Table};
-use super::natural::natural;
-use super::outcome::Outcome;
 use super::tasks::{self, TaskListing};
 use super::{Ids, inspect};
 use crate::client::Client;
-use crate::output;
 use crate::template::object;
+use crate::ui::batch::Outcome;
+use crate::ui::listing::{Row, Table};
+use crate::ui::natural_sort::natural;
+use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

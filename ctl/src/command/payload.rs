@@ -1,7 +1,7 @@
 //! `ctl secret` and `ctl config`: what the two have in common, which is all but their words.
 
-mod change;
-mod look;
+mod inspect;
+mod modify;
 
-pub(super) use change::{Create, Remove, Update, create, remove, update};
-pub(super) use look::{Inspect, Ls, inspect, ls};
+pub(super) use inspect::{Inspect, Ls, inspect, ls};
+pub(super) use modify::{Create, Remove, Update, create, remove, update};

@@ -6,7 +6,7 @@ use clap::Args;
 use shoal_proto::{ByteSize, Timestamp};
 
 use super::filter::has_label;
-use crate::{output, when};
+use crate::ui::{output, time};
 
 /// What has gone of a kind, in Docker's words.
 pub(super) fn section(kind: &str, gone: &[String]) -> anyhow::Result<()> {
@@ -40,7 +40,7 @@ pub(super) enum Rule {
 
 pub(super) fn rule(text: &str) -> Result<Rule, String> {
     match text.split_once('=') {
-        Some(("until", time)) => when::parse(time).map(Rule::Until),
+        Some(("until", time)) => time::parse(time).map(Rule::Until),
         Some(("label", label)) => Ok(Rule::Label(label.to_owned())),
         Some(("label!", label)) => Ok(Rule::NoLabel(label.to_owned())),
         _ => Err(format!("the filter {text:?} is unknown; there are until=, label= and label!=")),

@@ -11,13 +11,13 @@ use shoal_proto::v1::{
 };
 
 use super::Ids;
-use super::confirm::confirm;
-use super::listing::{Row, Table};
-use super::natural::natural;
-use super::outcome::Outcome;
 use crate::client::Client;
 use crate::template::object;
-use crate::{output, when};
+use crate::ui::batch::Outcome;
+use crate::ui::confirm::confirm;
+use crate::ui::listing::{Row, Table};
+use crate::ui::natural_sort::natural;
+use crate::ui::{output, time};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -114,7 +114,7 @@ fn row(tag: &PayloadSummary) -> Row {
         "Repository": repository,
         "Tag": version,
         "Digest": String::from_utf8_lossy(&payload.data).into_owned(),
-        "PushedSince": when::ago(pushed.as_ref()),
+        "PushedSince": time::ago(pushed.as_ref()),
     };
     Row::new(id, fields)
 }

@@ -6,10 +6,10 @@ mod inspect;
 mod ls;
 mod mode;
 mod options;
-mod removal;
 mod rollback;
 mod scale;
 mod update;
+mod update_rm_flags;
 mod wait;
 
 use std::process::ExitCode;
@@ -22,13 +22,13 @@ use shoal_proto::v1::{
 pub(super) use ls::{Ls, ls};
 pub(super) use options::port::published;
 
-use super::late::Late;
 use super::logs::{self, LogArgs};
-use super::outcome::Outcome;
 use super::tasks::{self, TaskListing};
+use crate::cli::lazy_args::Late;
 use crate::client::Client;
-use crate::follow::until_gone;
-use crate::output;
+use crate::ui::batch::Outcome;
+use crate::ui::output;
+use crate::ui::rollout_progress::until_gone;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -21,16 +21,17 @@ use shoal_proto::v1::{
 };
 use tonic::{Code, Status};
 
-use super::listing::{Row, Table};
 use super::logs::{self, LogArgs};
-use super::natural::natural;
-use super::outcome::Outcome;
 use super::tasks::{self, TaskListing};
-use super::{Ids, service, suggest};
+use super::{Ids, service};
+use crate::cli::suggest;
 use crate::client::Client;
-use crate::follow::until_gone;
-use crate::output;
 use crate::template::object;
+use crate::ui::batch::Outcome;
+use crate::ui::listing::{Row, Table};
+use crate::ui::natural_sort::natural;
+use crate::ui::output;
+use crate::ui::rollout_progress::until_gone;
 pub(super) use files::Loaded;
 use volumes::Volumes;
 

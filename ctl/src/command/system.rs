@@ -7,11 +7,12 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 
-use super::confirm::confirm;
 use super::inspect::Look;
 use super::prune::{Only, Rule, rule, total};
-use super::{all_nodes, build, container, events, image, info, network, volume};
+use super::{build, container, events, image, info, network, volume};
+use crate::cli::all_nodes;
 use crate::client::Client;
+use crate::ui::confirm::confirm;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -14,13 +14,12 @@ use shoal_proto::v1::{
 
 use super::Ids;
 use super::filter::Filter;
-use super::listing::{Format, Row, Table};
 use super::service::published;
-use super::taken;
 use crate::client::Client;
-use crate::output::{self, capitalized, short};
 use crate::template::object;
-use crate::when;
+use crate::ui::listing::{Format, Row, Table};
+use crate::ui::output::{self, capitalized, short};
+use crate::ui::{port_conflicts, time};
 
 pub(super) const EXAMPLES_OF_SERVICES: &str = "Examples:\n  ctl service ps web\n  ctl service ps -f desired-state=running -f node=w1 web api\n  ctl service ps -w web";
 pub(super) const EXAMPLES_OF_STACKS: &str = "Examples:\n  ctl stack ps shop\n  ctl stack ps -f name=shop_web -f state=failed --no-trunc shop\n  ctl stack ps -w shop";
@@ -94,7 +93,7 @@ async fn find(
         tasks.extend(client.control.list_tasks(request.clone()).await?.into_inner().tasks);
     }
     let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
-    let notes = taken::words(&tasks, &nodes);
+    let notes = port_conflicts::words(&tasks, &nodes);
     let listed = |node: Node| {
         let is_down = node.status.is_some_and(|status| status.state() == NodeState::Down);
         (node.id, ListedNode { name: node.spec.unwrap_or_default().name, is_down })
@@ -222,7 +221,7 @@ fn current(task: &Task, whole: bool) -> String {
     let state = state(task);
     let status = task.status.clone().unwrap_or_default();
     let word = capitalized(&state.to_string());
-    let since = format!("{word} {}", when::ago(status.since.as_ref()).to_lowercase());
+    let since = format!("{word} {}", time::ago(status.since.as_ref()).to_lowercase());
     let doing = match state {
         _ if state.is_terminal() => "",
         _ if !task.waiting_for.is_empty() => task.waiting_for.as_str(),

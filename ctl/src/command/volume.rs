@@ -8,17 +8,17 @@ use clap::{Args, Subcommand};
 use shoal_proto::v1::{CreateVolumeRequest, ListVolumesRequest, Volume, VolumeRequest};
 use tonic::Code;
 
-use super::confirm::confirm;
 use super::container::options::pairs;
 use super::filter::{Filter, has_label, pass, pattern, truth};
-use super::listing::{Row, Table, label, labels};
-use super::natural::natural;
-use super::outcome::Outcome;
 use super::prune::{Only, section, total};
 use super::{Ids, inspect};
 use crate::client::Client;
-use crate::output;
 use crate::template::object;
+use crate::ui::batch::Outcome;
+use crate::ui::confirm::confirm;
+use crate::ui::listing::{Row, Table, label, labels};
+use crate::ui::natural_sort::natural;
+use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -131,7 +131,7 @@ impl Value {
 
     /// The text of [`Self::to_json`] on one line, without anything that a terminal would obey.
     pub(crate) fn to_json_text(&self) -> String {
-        crate::output::harmless_json(&self.to_json().to_string())
+        crate::ui::output::harmless_json(&self.to_json().to_string())
     }
 
     pub(crate) fn to_json(&self) -> serde_json::Value {

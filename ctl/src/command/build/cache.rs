@@ -8,11 +8,11 @@ use shoal_proto::{ByteSize, Timestamp};
 
 use crate::client::Client;
 use crate::command::Ids;
-use crate::command::confirm::confirm;
-use crate::command::listing::{Format, Row, Table};
 use crate::command::prune::{Only, section, total};
 use crate::template::object;
-use crate::{output, when};
+use crate::ui::confirm::confirm;
+use crate::ui::listing::{Format, Row, Table};
+use crate::ui::{output, time};
 
 /// How it is shown.
 #[derive(Debug, Args)]
@@ -52,7 +52,7 @@ impl Prune {
 
 fn until(text: &str) -> Result<Timestamp, String> {
     match text.split_once('=') {
-        Some(("until" | "unused-for", time)) => when::parse(time),
+        Some(("until" | "unused-for", time)) => time::parse(time),
         _ => Err(format!("{text:?} is unknown; there is until=TIME")),
     }
 }
@@ -124,8 +124,8 @@ fn row(entry: &BuildCacheEntry, whole: bool) -> Row {
         "ID": output::short(&entry.id, whole),
         "CacheType": &entry.kind,
         "Size": ByteSize(entry.size_bytes).to_string(),
-        "CreatedSince": when::ago(entry.created_at.as_ref()),
-        "LastUsedSince": when::ago(entry.used_at.as_ref()),
+        "CreatedSince": time::ago(entry.created_at.as_ref()),
+        "LastUsedSince": time::ago(entry.used_at.as_ref()),
         "UsageCount": entry.uses.to_string(),
         "InUse": entry.in_use.to_string(),
         "Description": description,

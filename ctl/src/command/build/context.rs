@@ -14,7 +14,7 @@ use shoal_files::{Folder, split};
 use shoal_proto::v1::build_context::Source as Wire;
 use shoal_proto::v1::{BuildContext, HeldFile};
 
-use crate::foreign::{Foreign, leads_out, read_all};
+use crate::host::untrusted_path::{Foreign, leads_out, read_all};
 
 /// Names of a Dockerfile that nobody has named, the first one that is there.
 const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];

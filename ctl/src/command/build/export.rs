@@ -11,8 +11,8 @@ use tokio::task::JoinHandle;
 use crate::command::container::copy::Chunks;
 use crate::command::container::copy::unpack::Unpack;
 use crate::command::container::mount::fields;
-use crate::foreign::{Foreign, How};
-use crate::unfinished::Unfinished;
+use crate::host::atomic_file::Unfinished;
+use crate::host::untrusted_path::{Foreign, How};
 
 /// Messages under way to the disk.
 const BACKLOG: usize = 8;

@@ -17,17 +17,17 @@ use shoal_proto::v1::{BuildDone, BuildSpec, Platform, Ulimit};
 
 use super::context::{Archive, Contexts, Held, Piped, Script, Source, is_address, limited, piped};
 use super::export::{Export, Target, around_result};
-use super::moot::Moot;
+use super::ignored_flags::Moot;
 use super::progress::Style;
 use super::run::{Job, Outcome, build};
 use super::secret::{self, Named};
+use crate::cli::platform::platform;
 use crate::client::Client;
 use crate::command::container::options::{self, build_args, pairs, ulimit};
 use crate::command::image::push::push;
-use crate::command::platform::platform;
-use crate::foreign::Foreign;
-use crate::output;
-use crate::unfinished::Unfinished;
+use crate::host::atomic_file::Unfinished;
+use crate::host::untrusted_path::Foreign;
+use crate::ui::output;
 
 /// The variable that fixes all times of what is made (reproducible-builds.org).
 const EPOCH: &str = "SOURCE_DATE_EPOCH";

@@ -14,7 +14,7 @@ use shoal_proto::v1::{BuildRequest, ContextArchive, ContextList, KeptFiles, List
 use tokio::sync::mpsc::Sender;
 
 use super::context::{Contexts, Held, Source};
-use super::list::{Kept, listed};
+use super::context_manifest::{Kept, listed};
 
 /// Bytes in one message.
 const CHUNK: usize = 128 << 10;

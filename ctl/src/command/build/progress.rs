@@ -1,9 +1,9 @@
 //! What people and programs see of builds while they run.
 
+mod json;
 mod plain;
-mod record;
-mod screen;
 mod steps;
+mod tty;
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::build_progress::Progress;
 
-use crate::output::{self, Frame};
+use crate::ui::output::{self, Frame};
 use steps::Steps;
 
 /// No eye sees more pictures.
@@ -65,9 +65,9 @@ impl Display {
         let now = SystemTime::now();
         let name = || self.steps.names.get(build).cloned().unwrap_or_default();
         match self.style {
-            Style::Json => output::record(&record::own(&name(), news)),
+            Style::Json => output::record(&json::own(&name(), news)),
             Style::Rawjson => {
-                let record = record::of_buildkit(&name(), news, &timestamp(now));
+                let record = json::of_buildkit(&name(), news, &timestamp(now));
                 record.iter().for_each(output::record);
             }
             _ => {}
@@ -90,7 +90,7 @@ impl Display {
     fn picture(&mut self, whole: bool) {
         let size = output::size();
         let now = SystemTime::now();
-        self.frame.draw(&screen::picture(&self.steps, self.started, now, size, whole));
+        self.frame.draw(&tty::picture(&self.steps, self.started, now, size, whole));
     }
 
     /// Leaves the last picture where it is.

@@ -13,14 +13,15 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use super::call::call;
 use super::context::{Contexts, Source};
-use super::excerpt;
 use super::export::Export;
 use super::progress::{Display, Style};
+use super::request::call;
+use super::source_snippet;
 use crate::client::Client;
-use crate::foreign::Foreign;
-use crate::{login, output};
+use crate::host::credentials;
+use crate::host::untrusted_path::Foreign;
+use crate::ui::output;
 
 /// News that nobody has shown yet.
 const BACKLOG: usize = 256;
@@ -59,7 +60,7 @@ impl Job {
 
     /// The user's logins at the registries that it names, and his proxies.
     fn log_in(&mut self) {
-        for (name, value) in login::proxies() {
+        for (name, value) in credentials::proxies() {
             self.spec.args.entry(name).or_insert(value);
         }
         let spec = &self.spec;
@@ -73,7 +74,7 @@ impl Job {
         // What a Dockerfile names that is elsewhere nobody knows.
         let is_known = spec.dockerfile.is_some();
         let is_named = |registry: &str| named.iter().any(|text| text.contains(registry));
-        self.spec.logins = login::at(|registry| !is_known || is_named(registry));
+        self.spec.logins = credentials::at(|registry| !is_known || is_named(registry));
     }
 
     /// What the agent has said, with the lines that it is about.
@@ -82,7 +83,7 @@ impl Job {
         let lines: Vec<String> = words.split('\n').map(output::plain).collect();
         let words = lines.join("\n");
         match &self.spec.dockerfile {
-            Some(text) => excerpt::around(&words, &self.spec.dockerfile_name, text),
+            Some(text) => source_snippet::around(&words, &self.spec.dockerfile_name, text),
             None => words,
         }
     }

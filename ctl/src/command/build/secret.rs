@@ -12,7 +12,7 @@ use shoal_files::kind;
 use shoal_proto::v1::{BuildSecret, BuildSsh};
 
 use crate::command::container::mount::fields;
-use crate::foreign::{Foreign, How};
+use crate::host::untrusted_path::{Foreign, How};
 
 /// Bytes of the largest, as Docker has it.
 const MOST: usize = 500 << 10;

@@ -6,9 +6,9 @@ use clap::Args;
 use shoal_proto::v1::BackupRequest;
 
 use crate::client::Client;
-use crate::foreign::Foreign;
-use crate::output;
-use crate::unfinished::{Unfinished, mind_signals};
+use crate::host::atomic_file::{Unfinished, mind_signals};
+use crate::host::untrusted_path::Foreign;
+use crate::ui::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Backup {

@@ -8,9 +8,9 @@ use clap::{Args, Subcommand};
 use shoal_proto::v1::{GetClusterRequest, GetClusterResponse, RotateCaRequest};
 
 use crate::client::Client;
-use crate::foreign::Foreign;
-use crate::output;
-use crate::resume::ask_again;
+use crate::host::untrusted_path::Foreign;
+use crate::stream_resume::ask_again;
+use crate::ui::output;
 
 /// How often to look how far a rotation is.
 const LOOK: Duration = Duration::from_millis(300);

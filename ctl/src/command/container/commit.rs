@@ -6,7 +6,7 @@ use clap::{ArgAction, Args};
 use shoal_proto::v1::CommitContainerRequest;
 
 use crate::client::Client;
-use crate::output;
+use crate::ui::output;
 
 /// Make an image of a container: of its image, of what was written since, and of how it was run. What is in
 /// volumes stays out.

@@ -18,8 +18,8 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::client::Client;
-use crate::foreign::Foreign;
-use crate::unfinished::mind_signals;
+use crate::host::atomic_file::mind_signals;
+use crate::host::untrusted_path::Foreign;
 use pack::pack;
 use unpack::Unpack;
 

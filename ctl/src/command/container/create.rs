@@ -9,11 +9,12 @@ use anyhow::Context;
 use clap::Args;
 use shoal_proto::v1::{ContainerConfig, CreateContainerRequest, CreateContainerResponse};
 
-use super::like::Like;
+use super::from_service::Like;
 use super::options::Options;
 use crate::client::Client;
-use crate::foreign::{Foreign, Found, How};
-use crate::{login, output};
+use crate::host::credentials;
+use crate::host::untrusted_path::{Foreign, Found, How};
+use crate::ui::output;
 
 /// Make a container without starting it.
 #[derive(Debug, Args)]
@@ -50,11 +51,11 @@ pub(super) async fn create(
     // What is the user's own goes to no node that he has not named.
     let is_here = !client.is_elsewhere;
     if is_here {
-        add_proxies(&mut spec.env, login::proxies());
+        add_proxies(&mut spec.env, credentials::proxies());
     }
     others.apply(&mut client.containers, spec).await?;
     let image = config.spec.as_ref().map(|spec| &spec.image).filter(|_| is_here && pull != "never");
-    let login = image.and_then(|image| login::for_image(image));
+    let login = image.and_then(|image| credentials::for_image(image));
     let request = CreateContainerRequest { config: Some(config.clone()), pull, login, platform };
     let created = client.containers.create_container(request).await?.into_inner();
     for warning in &created.warnings {

@@ -101,7 +101,7 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
     // The first message says whether it has started.
     let exec = match output.message().await?.and_then(|event| event.part) {
         Some(Started::StartFailure(failure)) => {
-            crate::output::note(format!("error: {}", failure.message));
+            crate::ui::output::note(format!("error: {}", failure.message));
             return Ok(ExitCode::from(u8::try_from(failure.exit_code).unwrap_or(1)));
         }
         Some(Started::Exec(number)) => number,

@@ -16,17 +16,17 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::again::exit_code;
 use super::limits::Limits;
 use super::options::restart_policy;
+use super::reattach::exit_code;
 use super::run::{Keys, attach_to};
 use super::session::Session;
 use super::{Names, look};
 use crate::client::Client;
-use crate::command::confirm::confirm;
-use crate::command::outcome::Outcome;
 use crate::command::prune::{Only, section, total};
-use crate::output;
+use crate::ui::batch::Outcome;
+use crate::ui::confirm::confirm;
+use crate::ui::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Start {

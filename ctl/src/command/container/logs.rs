@@ -15,8 +15,8 @@ use tonic::transport::Channel;
 use super::look;
 use crate::client::Client;
 use crate::command::logs::{attributes, before, tail, write};
-use crate::resume::{GAP, Place, Resume, ask_again, is_broken};
-use crate::{output, when};
+use crate::stream_resume::{GAP, Place, Resume, ask_again, is_broken};
+use crate::ui::{output, time};
 
 /// Show what a container has written.
 #[derive(Debug, Args)]
@@ -33,10 +33,10 @@ pub(crate) struct Logs {
     #[arg(short, long)]
     timestamps: bool,
     /// Lines not older than this: a time (2026-01-31T12:00:00Z) or an age (10m)
-    #[arg(long, value_parser = when::since)]
+    #[arg(long, value_parser = time::since)]
     since: Option<Timestamp>,
     /// Lines not newer than this: a time or an age
-    #[arg(long, value_parser = when::parse)]
+    #[arg(long, value_parser = time::parse)]
     until: Option<Timestamp>,
     /// Show the labels and variables that the log's options name: --log-opt labels=…,env=…
     #[arg(long)]
@@ -56,7 +56,7 @@ fn details(found: InspectContainerResponse) -> String {
 }
 
 pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<ExitCode> {
-    args.follow &= when::is_to_come(args.until.as_ref());
+    args.follow &= time::is_to_come(args.until.as_ref());
     let mut request = ContainerLogsRequest {
         container: args.container.clone(),
         follow: args.follow,
@@ -73,7 +73,7 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
     loop {
         let entry = tokio::select! {
             entry = entries.message() => entry,
-            () = when::comes(args.until.as_ref()), if args.follow => return Ok(ExitCode::SUCCESS),
+            () = time::comes(args.until.as_ref()), if args.follow => return Ok(ExitCode::SUCCESS),
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
         };
         match entry {

@@ -18,9 +18,9 @@ use crate::client::Client;
 use crate::command::Ids;
 use crate::command::filter::Filter;
 use crate::command::image::short_id;
-use crate::command::listing::{Row, Table, label, labels};
 use crate::template::{object, quoted};
-use crate::{output, when};
+use crate::ui::listing::{Row, Table, label, labels};
+use crate::ui::{output, time};
 
 /// What a command is cut to.
 const COMMAND: usize = 20;
@@ -82,7 +82,7 @@ fn is_up(container: &ContainerSummary) -> bool {
 
 /// `Up 5 minutes (healthy)`, as Docker words it.
 fn status(state: &ContainerStateInfo) -> String {
-    let since = |stamp: &Option<shoal_proto::Timestamp>| when::ago(stamp.as_ref());
+    let since = |stamp: &Option<shoal_proto::Timestamp>| time::ago(stamp.as_ref());
     let up = || since(&state.started_at).trim_end_matches(" ago").to_owned();
     match state.status() {
         ContainerStatus::Created => "Created".to_owned(),
@@ -201,8 +201,8 @@ pub(in crate::command) fn row(container: &ContainerSummary, whole: bool) -> Row 
         "ID": &id,
         "Image": image(&container.image, whole),
         "Command": command(&container.command, whole),
-        "RunningFor": when::ago(container.created_at.as_ref()),
-        "CreatedAt": when::go(container.created_at.as_ref()),
+        "RunningFor": time::ago(container.created_at.as_ref()),
+        "CreatedAt": time::go(container.created_at.as_ref()),
         "Status": status(&state),
         "State": word(state.status()),
         "Ports": port::show(&container.ports),

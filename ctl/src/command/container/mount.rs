@@ -6,7 +6,7 @@ use shoal_proto::spec::tmpfs;
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{Mount, MountType};
 
-use crate::command::switch;
+use crate::cli::bool_flag;
 
 /// `[SOURCE:]TARGET[:OPTIONS]`; a source with a slash is a path, else a volume's name.
 pub(super) fn volume(text: &str) -> Result<Mount, String> {
@@ -117,7 +117,7 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
     for part in fields {
         let (key, value) = part.split_once('=').unwrap_or((part, ""));
         let flag = || match part.contains('=') {
-            true => switch::value(value).map_err(|error| format!("{key}: {error}")),
+            true => bool_flag::value(value).map_err(|error| format!("{key}: {error}")),
             false => Ok(true),
         };
         match key {

@@ -12,17 +12,17 @@ use shoal_proto::v1::{
     Ulimit,
 };
 
-use super::access::Access;
 use super::health::Health;
+use super::host_config::Access;
+use super::ignored_flags::Moot;
 use super::lifecycle::grace;
 use super::limits::{Limits, Rates};
-use super::moot::Moot;
+use super::links_volumes_from::Others;
 use super::mount;
 use super::network::{self, Chosen};
-use super::others::Others;
 use super::port::{self, Published};
-use crate::command::platform::platform;
-use crate::foreign::Foreign;
+use crate::cli::platform::platform;
+use crate::host::untrusted_path::Foreign;
 
 /// The container.
 #[derive(Debug, Args)]

@@ -15,14 +15,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::again::Attached;
 use super::options::Options;
+use super::reattach::Attached;
 use super::session::{self, Ended, Input, Session};
 use super::terminal;
 use super::{create, look};
 use crate::client::Client;
-use crate::output;
-use crate::resume::ask_again;
+use crate::stream_resume::ask_again;
+use crate::ui::output;
 
 /// Docker's exit code for what the agent refuses.
 const REFUSED: u8 = 125;
@@ -60,10 +60,10 @@ enum Stream {
 }
 
 #[derive(Debug, Clone)]
-pub(in crate::command) struct Keys(Vec<u8>);
+pub(crate) struct Keys(Vec<u8>);
 
 impl Keys {
-    pub(in crate::command) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         session::keys(text).map(Self)
     }
 

@@ -15,11 +15,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::{Code, Streaming};
 
-use super::again::{Attached, Back};
+use super::reattach::{Attached, Back};
 use super::terminal::{self, Raw};
 use crate::client::Client;
-use crate::output;
-use crate::resume::is_over;
+use crate::stream_resume::is_over;
+use crate::ui::output;
 
 /// Signals that are passed on; what ends or stops this process alone is not.
 const PASSED: [(&str, i32); 8] = [

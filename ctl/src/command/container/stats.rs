@@ -11,10 +11,10 @@ use shoal_proto::v1::{
 
 use crate::client::Client;
 use crate::command::Listing;
-use crate::command::listing::{Row, Table};
-use crate::output;
-use crate::resume::{ask_again, is_over};
+use crate::stream_resume::{ask_again, is_over};
 use crate::template::object;
+use crate::ui::listing::{Row, Table};
+use crate::ui::output;
 
 /// Show what containers use.
 #[derive(Debug, Args)]

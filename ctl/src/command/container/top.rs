@@ -8,8 +8,8 @@ use shoal_proto::v1::{ContainerRequest, Process};
 
 use crate::client::Client;
 use crate::command::Listing;
-use crate::command::listing::{Row, Table};
 use crate::template::object;
+use crate::ui::listing::{Row, Table};
 
 /// Show a container's processes, as ps does.
 #[derive(Debug, Args)]

@@ -8,11 +8,11 @@ use anyhow::bail;
 use clap::Args;
 use shoal_proto::v1::SaveImagesRequest;
 
-use super::given::Archive;
+use super::archive_input::Archive;
 use super::short_id;
 use crate::client::Client;
-use crate::output;
-use crate::unfinished::write_archive;
+use crate::host::atomic_file::write_archive;
+use crate::ui::output;
 
 /// Write images as a tar archive: an OCI layout that "docker load", "podman load" and skopeo read as well.
 #[derive(Debug, Args)]

@@ -10,10 +10,9 @@ use shoal_proto::{ByteSize, Timestamp};
 use super::short_id;
 use crate::client::Client;
 use crate::command::Ids;
-use crate::command::listing::{Row, Table};
-use crate::output;
 use crate::template::object;
-use crate::when;
+use crate::ui::listing::{Row, Table};
+use crate::ui::{output, time};
 
 /// Columns of what has made a layer.
 const WIDTH: usize = 45;
@@ -74,11 +73,11 @@ struct Step {
 
 impl Step {
     fn row(&self, id: &str, Form { no_trunc, human }: Form) -> Row {
-        let at = self.created.as_ref().map(when::rfc3339).unwrap_or_default();
+        let at = self.created.as_ref().map(time::rfc3339).unwrap_or_default();
         let by = self.by.replace(char::is_whitespace, " ");
         let fields = object! {
             "ID": id,
-            "CreatedSince": if human { when::ago(self.created.as_ref()) } else { at.clone() },
+            "CreatedSince": if human { time::ago(self.created.as_ref()) } else { at.clone() },
             "CreatedAt": at,
             "CreatedBy": if no_trunc { self.by.clone() } else { output::cut(&by, WIDTH) },
             "Size": if human { ByteSize(self.size).to_string() } else { self.size.to_string() },
@@ -107,7 +106,7 @@ fn steps(details: &InspectImageResponse) -> anyhow::Result<Vec<Step>> {
             _ => sizes.next().unwrap_or(0),
         };
         steps.push(Step {
-            created: when::parse(text("created")).ok(),
+            created: time::parse(text("created")).ok(),
             by: text("created_by").to_owned(),
             size,
             comment: text("comment").to_owned(),

@@ -10,10 +10,10 @@ use shoal_proto::v1::{ImportImageHeader, ImportImageRequest, Platform};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::given::Archive;
+use super::archive_input::Archive;
+use crate::cli::platform::platform;
 use crate::client::Client;
-use crate::command::platform::platform;
-use crate::output;
+use crate::ui::output;
 
 /// Make an image of a tar archive of a root file system, plain or compressed with gzip, bzip2, xz or zstd.
 #[derive(Debug, Args)]

@@ -9,10 +9,11 @@ use shoal_proto::v1::pull_image_progress::Progress;
 use shoal_proto::v1::{Platform, PullImageRequest};
 use tokio_stream::StreamExt;
 
-use super::layers::Layers;
+use super::progress::Layers;
+use crate::cli::platform::platform;
 use crate::client::Client;
-use crate::command::platform::platform;
-use crate::{login, output};
+use crate::host::credentials;
+use crate::ui::output;
 
 /// Fetch an image from its registry to this node.
 #[derive(Debug, Args)]
@@ -34,7 +35,7 @@ pub(crate) struct Pull {
 }
 
 pub(in crate::command) async fn run(client: &mut Client, args: Pull) -> anyhow::Result<ExitCode> {
-    let login = login::for_image(&args.image);
+    let login = credentials::for_image(&args.image);
     let request =
         PullImageRequest { reference: args.image.clone(), platform: args.platform.clone(), login };
     let mut steps = client.images.pull_image(request).await?.into_inner();

@@ -9,9 +9,10 @@ use shoal_proto::v1::push_image_progress::Progress;
 use shoal_proto::v1::{ListImagesRequest, PushImageRequest};
 use tokio_stream::StreamExt;
 
-use super::layers::Layers;
+use super::progress::Layers;
 use crate::client::Client;
-use crate::{login, output};
+use crate::host::credentials;
+use crate::ui::output;
 
 /// Send an image of this node to its registry. What the registry has is not sent again.
 #[derive(Debug, Args)]
@@ -75,7 +76,8 @@ pub(in crate::command) async fn push(
     name: &str,
     is_quiet: bool,
 ) -> anyhow::Result<String> {
-    let request = PushImageRequest { reference: name.to_owned(), login: login::for_image(name) };
+    let request =
+        PushImageRequest { reference: name.to_owned(), login: credentials::for_image(name) };
     let mut steps = client.images.push_image(request).await?.into_inner();
     let mut layers = Layers::new(is_quiet);
     while let Some(step) = steps.next().await.transpose()? {

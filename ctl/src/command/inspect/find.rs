@@ -12,8 +12,9 @@ use tonic::{Code, Status};
 use super::{Found, Look};
 use crate::client::Client;
 use crate::command::node;
+use crate::docker;
 use crate::template::Value;
-use crate::{docker, output};
+use crate::ui::output;
 
 /// What there is to be inspected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -7,11 +7,11 @@ use tonic::{Code, Status};
 use crate::client::Client;
 use crate::command::Ids;
 use crate::command::filter::{Filter, has_label, pass, pattern, truth};
-use crate::command::listing::{Row, Table, label, labels};
-use crate::command::natural::natural;
-use crate::output::short;
 use crate::template::object;
-use crate::when;
+use crate::ui::listing::{Row, Table, label, labels};
+use crate::ui::natural_sort::natural;
+use crate::ui::output::short;
+use crate::ui::time;
 
 /// How networks are listed.
 #[derive(Debug, Args)]
@@ -121,7 +121,7 @@ fn row(network: &Network, whole: bool) -> Row {
         "Scope": "swarm",
         "IPv6": spec.enable_ipv6.to_string(),
         "Internal": spec.internal.to_string(),
-        "CreatedAt": when::go(meta.created_at.as_ref()),
+        "CreatedAt": time::go(meta.created_at.as_ref()),
         "Labels": labels(&spec.labels),
         "Label": label(&spec.labels),
     };

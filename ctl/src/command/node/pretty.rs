@@ -3,8 +3,8 @@
 use shoal_proto::v1::{ManagerState, Node};
 
 use super::amounts;
-use crate::command::page::Page;
-use crate::when;
+use crate::ui::detail_view::Page;
+use crate::ui::time;
 
 pub(super) fn page(node: &Node) -> String {
     let spec = node.spec.clone().unwrap_or_default();
@@ -18,7 +18,7 @@ pub(super) fn page(node: &Node) -> String {
     page.field("Name", &spec.name);
     page.list("Labels", labels);
     page.field("Hostname", &host.hostname);
-    page.field("Joined at", joined.as_ref().map(when::rfc3339).unwrap_or_default());
+    page.field("Joined at", joined.as_ref().map(time::rfc3339).unwrap_or_default());
     page.section("Status", |page| {
         page.field("State", status.state());
         page.field("Message", &status.message);

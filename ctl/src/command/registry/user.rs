@@ -15,11 +15,11 @@ use tonic::Code;
 
 use crate::client::Client;
 use crate::command::Ids;
-use crate::command::listing::{Row, Table};
 use crate::command::login;
-use crate::command::outcome::Outcome;
 use crate::template::object;
-use crate::when;
+use crate::ui::batch::Outcome;
+use crate::ui::listing::{Row, Table};
+use crate::ui::time;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -127,7 +127,7 @@ fn row(user: &PayloadSummary) -> Row {
             Some("push") => "pull, push",
             _ => "pull",
         },
-        "ChangedSince": when::ago(changed.as_ref()),
+        "ChangedSince": time::ago(changed.as_ref()),
     };
     Row::new(spec.name, fields)
 }

@@ -15,7 +15,7 @@ use shoal_proto::v1::{
 use super::options::{Networks, Options};
 use super::wait::{MONITOR, Wait};
 use crate::client::Client;
-use crate::output;
+use crate::ui::output;
 
 /// Make a service of an image, print its id and wait until it runs.
 #[derive(Debug, Args)]

@@ -10,9 +10,9 @@ use shoal_proto::v1::{GetServiceRequest, ServiceRevision, ServiceSpec};
 
 use crate::client::Client;
 use crate::command::Listing;
-use crate::command::listing::{Row, Table};
 use crate::template::object;
-use crate::{output, when};
+use crate::ui::listing::{Row, Table};
+use crate::ui::{output, time};
 
 /// The changes are cut to this many characters.
 const WIDTH: usize = 60;
@@ -76,7 +76,7 @@ fn row(
     let number = revision.number.to_string();
     let fields = object! {
         "Revision": if is_newest { format!("{number} *") } else { number.clone() },
-        "CreatedSince": when::ago(revision.created_at.as_ref()),
+        "CreatedSince": time::ago(revision.created_at.as_ref()),
         "Origin": &revision.origin,
         "Image": image(spec.task.unwrap_or_default().container.unwrap_or_default().image, whole),
         "Changes": if whole { changes } else { output::cut(&changes, WIDTH) },

@@ -9,8 +9,8 @@ use shoal_proto::v1::{GetServiceRequest, ListNetworksRequest};
 
 use crate::client::Client;
 use crate::command::inspect::{Kind, Look, all};
-use crate::command::outcome::Outcome;
-use crate::output;
+use crate::ui::batch::Outcome;
+use crate::ui::output;
 
 /// Show all that is known of services, as JSON or for people.
 #[derive(Debug, Args)]

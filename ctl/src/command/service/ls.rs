@@ -11,10 +11,10 @@ use super::options::port::published;
 use crate::client::Client;
 use crate::command::Ids;
 use crate::command::filter::{Filter, has_label, pass};
-use crate::command::listing::{Row, Table, label, labels};
-use crate::command::natural::natural;
-use crate::output::short;
 use crate::template::object;
+use crate::ui::listing::{Row, Table, label, labels};
+use crate::ui::natural_sort::natural;
+use crate::ui::output::short;
 
 /// How services are listed.
 #[derive(Debug, Args)]

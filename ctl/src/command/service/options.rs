@@ -11,7 +11,7 @@ mod resources;
 mod restart;
 mod rollout;
 mod schedule;
-mod words;
+mod shellwords;
 
 use std::collections::BTreeMap;
 
@@ -22,13 +22,13 @@ use shoal_proto::v1::{EndpointMode, NetworkAttachmentSpec, RegistryLogin, Servic
 
 pub(super) use container::{host, same_variable};
 pub(super) use dns::option_name;
-pub(super) use words::Words;
+pub(super) use shellwords::Words;
 
 use super::mode;
 use crate::client::Client;
 use crate::command::container::options::pairs;
 use crate::command::container::port::Published;
-use crate::login::SentAlong;
+use crate::host::credentials::SentAlong;
 use crate::pin::{Pinned, Resolve, pin};
 
 /// The service.

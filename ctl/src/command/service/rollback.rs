@@ -8,7 +8,7 @@ use shoal_proto::v1::RollbackServiceRequest;
 
 use super::wait::{MONITOR, Wait};
 use crate::client::Client;
-use crate::output;
+use crate::ui::output;
 
 /// Make a service what it was before its last change, and wait until it is.
 #[derive(Debug, Args)]

@@ -9,7 +9,7 @@ use shoal_proto::v1::ScaleServiceRequest;
 
 use super::wait::Wait;
 use crate::client::Client;
-use crate::output;
+use crate::ui::output;
 
 /// Give services another number of replicas, or replicated jobs of tasks that are to end well, and wait.
 #[derive(Debug, Args)]

@@ -7,11 +7,11 @@ use clap::Args;
 use shoal_proto::v1::{GetServiceRequest, ListNetworksRequest, ServiceSpec, UpdateServiceRequest};
 
 use super::options::{Networks, Options, Words};
-use super::removal::Removals;
 use super::rollback;
+use super::update_rm_flags::Removals;
 use super::wait::{MONITOR, Wait};
 use crate::client::Client;
-use crate::output;
+use crate::ui::output;
 
 /// Change a service, and wait until its tasks are as asked for.
 #[derive(Debug, Args)]

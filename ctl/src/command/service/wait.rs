@@ -8,7 +8,7 @@ use shoal_proto::units::duration;
 use shoal_proto::v1::Service;
 
 use crate::client::Client;
-use crate::follow::{Patience, awaited, follow};
+use crate::ui::rollout_progress::{Patience, awaited, follow};
 
 /// For tasks that are new: a program that ends right after its start is not up.
 pub(super) const MONITOR: Duration = Duration::from_secs(1);

@@ -22,8 +22,8 @@ use shoal_proto::v1::{
 
 use super::written::Written;
 use crate::client::Client;
-use crate::foreign::{How, is_in_volume};
-use crate::output;
+use crate::host::untrusted_path::{How, is_in_volume};
+use crate::ui::output;
 use tree::Obstacle;
 
 /// Bytes of all that is carried for a stack; requests have a bound.

@@ -22,8 +22,8 @@ use crate::client::Client;
 use crate::command::build::progress::Style;
 use crate::command::build::run::{self, Job, Outcome};
 use crate::command::container::options::build_args;
-use crate::foreign::Foreign;
-use crate::login;
+use crate::host::credentials;
+use crate::host::untrusted_path::Foreign;
 
 /// Build the images of services that have build:, as "ctl stack deploy" does before it begins.
 #[derive(Debug, Args)]
@@ -238,7 +238,8 @@ fn most(stack: &Stack) -> anyhow::Result<NonZeroUsize> {
 /// Whether the image is on this node or at its registry.
 async fn is_there(client: &mut Client, build: &ServiceBuild) -> bool {
     let Some(name) = build.spec.tags.first() else { return false };
-    let request = ResolveImageRequest { reference: name.clone(), login: login::for_image(name) };
+    let request =
+        ResolveImageRequest { reference: name.clone(), login: credentials::for_image(name) };
     client.images.resolve_image(request).await.is_ok()
 }
 

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use shoal_compose::{Loaded, Project};
 
 use super::files::{Files, Opened};
-use crate::output;
+use crate::ui::output;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {

@@ -22,12 +22,12 @@ use super::trust;
 use super::variables::is_on;
 use super::written::Written;
 use crate::client::Client;
-use crate::command::confirm::confirm;
-use crate::follow::{Patience, awaited, follow};
-use crate::foreign::read_all;
-use crate::login::SentAlong;
-use crate::output;
+use crate::host::credentials::SentAlong;
+use crate::host::untrusted_path::read_all;
 use crate::pin::{Pinned, Resolve, pin};
+use crate::ui::confirm::confirm;
+use crate::ui::output;
+use crate::ui::rollout_progress::{Patience, awaited, follow};
 
 /// Make a stack what a compose file says, and wait until it runs.
 ///

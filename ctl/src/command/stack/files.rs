@@ -14,8 +14,8 @@ use super::here::Here;
 use super::trust::{self, EnvFile};
 use super::variables::{self, Variables};
 use super::written::{Written, project};
-use crate::foreign::{Foreign, read_text};
-use crate::output;
+use crate::host::untrusted_path::{Foreign, read_text};
+use crate::ui::output;
 
 /// Looked for, in this order, in this folder and those above it (compose specification, "Compose
 /// file").

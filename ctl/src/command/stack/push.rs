@@ -10,7 +10,7 @@ use super::build::chosen;
 use super::files::{Files, Loaded};
 use crate::client::Client;
 use crate::command::image::push::push;
-use crate::output;
+use crate::ui::output;
 
 /// Send the images that services are built to to their registries.
 ///

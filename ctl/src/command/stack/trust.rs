@@ -15,8 +15,8 @@ use shoal_proto::v1::TrustProjectsRequest;
 use super::files;
 use super::here::Here;
 use crate::client::Client;
-use crate::foreign::{Foreign, Found, How, is_written_file, planted};
-use crate::output;
+use crate::host::untrusted_path::{Foreign, Found, How, is_written_file, planted};
+use crate::ui::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Trust {

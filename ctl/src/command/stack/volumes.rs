@@ -12,9 +12,9 @@ use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::command::filter::wildcard;
-use crate::command::outcome::Outcome;
-use crate::output;
-use crate::resume::RETRY;
+use crate::stream_resume::RETRY;
+use crate::ui::batch::Outcome;
+use crate::ui::output;
 
 /// For the node to hear that the stack's tasks are gone.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -7,7 +7,7 @@ use shoal_compose::Stack;
 use shoal_files::shared::{is_hosts_own, is_within};
 
 use super::here::Here;
-use crate::foreign::{Foreign, How};
+use crate::host::untrusted_path::{Foreign, How};
 
 /// Those folders.
 #[derive(Debug, Default)]

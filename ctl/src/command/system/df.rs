@@ -10,13 +10,14 @@ use shoal_proto::v1::{
     InspectImageRequest, ListContainersRequest, ListImagesRequest, ListVolumesRequest, Volume,
 };
 
+use crate::cli::all_nodes;
 use crate::client::Client;
 use crate::command::build::cache;
 use crate::command::container::ls;
-use crate::command::listing::{Format, Row, Table};
-use crate::command::{all_nodes, image};
-use crate::output;
+use crate::command::image;
 use crate::template::object;
+use crate::ui::listing::{Format, Row, Table};
+use crate::ui::output;
 
 /// How it is shown.
 #[derive(Debug, Args)]

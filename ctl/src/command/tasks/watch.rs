@@ -11,8 +11,8 @@ use tonic::{Status, Streaming};
 
 use super::{TaskListing, find};
 use crate::client::Client;
-use crate::output;
-use crate::resume::{ask_again, is_over};
+use crate::stream_resume::{ask_again, is_over};
+use crate::ui::output;
 
 /// Shown at the most once in this time.
 const PACE: Duration = Duration::from_millis(200);

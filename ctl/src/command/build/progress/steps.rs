@@ -8,7 +8,7 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildLog, BuildStep};
 
-use crate::output::{self, harmless};
+use crate::ui::output::{self, harmless};
 
 /// Lines of a step's output that are remembered.
 const REMEMBERED: usize = 6;

@@ -78,7 +78,7 @@ fn in_a_pipe_there_is_a_line_for_whatever_happens() {
 }
 
 fn picture(until: usize, time: f64, size: (usize, usize), whole: bool) -> String {
-    let lines = screen::picture(&told(until).0, at(0.0), at(time), size, whole);
+    let lines = tty::picture(&told(until).0, at(0.0), at(time), size, whole);
     lines.into_iter().map(|line| line.text + "\n").collect()
 }
 
@@ -119,7 +119,7 @@ fn on_a_terminal_steps_that_run_show_their_last_lines_and_are_folded_then() {
 #[test]
 fn programs_are_told_as_buildkit_tells_them() {
     let now = timestamp(at(2.0));
-    let record = |news: &Progress| record::of_buildkit("", news, &now).unwrap();
+    let record = |news: &Progress| json::of_buildkit("", news, &now).unwrap();
     let done = record(&step(1, "FROM a", State::Cached, (0.0, 1.0)));
     let vertex = &done["vertexes"][0];
     assert_eq!(vertex["name"], "FROM a");
@@ -135,5 +135,5 @@ fn programs_are_told_as_buildkit_tells_them() {
     let warning = BuildWarning { rule: "Rule".to_owned(), line: 4, ..BuildWarning::default() };
     let warning = record(&Progress::Warning(warning));
     assert_eq!(warning["warnings"][0]["range"][0]["start"]["line"], 4);
-    assert_eq!(record::own("web", &log(1, "hi\n"))["build"], "web");
+    assert_eq!(json::own("web", &log(1, "hi\n"))["build"], "web");
 }

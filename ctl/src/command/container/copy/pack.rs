@@ -9,7 +9,7 @@ use anyhow::Context;
 use rustix::fs::FileType;
 use shoal_files::{Entry, Folder, Packer, Source, Walk, kind};
 
-use crate::foreign::{Foreign, How};
+use crate::host::untrusted_path::{Foreign, How};
 
 pub(super) fn pack(
     source: &Path,

@@ -20,9 +20,9 @@ use rustix::io::Errno;
 use shoal_files::archive::{Archive, Entry, Kind};
 use shoal_files::{Folder, split};
 
-use crate::foreign::{Foreign, Found, How};
-use crate::output;
-use crate::unfinished::{self, Part};
+use crate::host::atomic_file::{self, Part};
+use crate::host::untrusted_path::{Foreign, Found, How};
+use crate::ui::output;
 
 /// Set-user-ID and set-group-ID.
 const RAISING: u32 = 0o6000;
@@ -182,7 +182,7 @@ impl Unpack {
             }
             place => place.with_context(|| format!("can't write {}", target.display()))?,
         };
-        let is_special = unfinished::is_special(&place)?;
+        let is_special = atomic_file::is_special(&place)?;
         let open = |folder: &Path| {
             Folder::at(folder).with_context(|| format!("can't open {}", target.display()))
         };

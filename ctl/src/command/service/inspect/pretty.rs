@@ -13,8 +13,8 @@ use shoal_proto::{ByteSize, ProtoDuration};
 
 use super::super::mode;
 use super::super::options::port::published;
-use crate::command::page::Page;
-use crate::when;
+use crate::ui::detail_view::Page;
+use crate::ui::time;
 
 /// `networks`: names by ids.
 pub(super) fn page(
@@ -116,8 +116,8 @@ fn counted(page: &mut Page, service: &Service, spec: &ServiceSpec, counts: &Serv
     }
     let Some(job) = service.job.as_ref().filter(|job| job.iteration > 0) else { return };
     page.field("Run", job.iteration);
-    page.field("Began", when::ago(job.started_at.as_ref()));
-    page.field("Ended", when::ago(job.ended_at.as_ref()));
+    page.field("Began", time::ago(job.started_at.as_ref()));
+    page.field("Ended", time::ago(job.ended_at.as_ref()));
     if spec.schedule.is_none() {
         page.field("Message", &job.message);
     }
@@ -141,8 +141,8 @@ fn schedule(page: &mut Page, service: &Service, spec: &ServiceSpec) {
     page.field("Starting Deadline", time(schedule.starting_deadline.as_ref()));
     page.field("Suspended", schedule.suspended);
     let job = service.job.clone().unwrap_or_default();
-    page.field("Last Due", job.due_at.as_ref().map(when::rfc3339).unwrap_or_default());
-    page.field("Next Run", job.next_at.as_ref().map(when::rfc3339).unwrap_or_default());
+    page.field("Last Due", job.due_at.as_ref().map(time::rfc3339).unwrap_or_default());
+    page.field("Next Run", job.next_at.as_ref().map(time::rfc3339).unwrap_or_default());
     page.field("Message", &job.message);
 }
 
@@ -152,8 +152,8 @@ fn update_status(page: &mut Page, service: &Service) {
         return;
     }
     page.field("State", update.state());
-    page.field("Started", when::ago(update.started_at.as_ref()));
-    page.field("Ended", when::ago(update.ended_at.as_ref()));
+    page.field("Started", time::ago(update.started_at.as_ref()));
+    page.field("Ended", time::ago(update.ended_at.as_ref()));
     page.field("Message", &update.message);
 }
 

@@ -9,10 +9,10 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{ContainerSpec, Mount, PayloadReference, Ulimit};
 
-use super::words::Words;
+use super::shellwords::Words;
 use super::{payload, put};
-use crate::command::container::access::Access;
 use crate::command::container::health::Health;
+use crate::command::container::host_config::Access;
 use crate::command::container::mount;
 use crate::command::container::options::{self, environment, pairs, ulimit};
 

@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use shoal_proto::v1::{Affinity, Placement, PlacementStrategy, Platform, TaskSpec};
 
 use super::{edit, put};
-use crate::command::platform::platform;
+use crate::cli::platform::platform;
 
 /// Rules of placement.
 #[derive(Debug, Args)]

@@ -14,7 +14,7 @@ use shoal_proto::Timestamp;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{FileEntry, FileTree};
 
-use crate::foreign::Found;
+use crate::host::untrusted_path::Found;
 
 /// Bytes of a tree at the most, as the managers have it; a little is left for what they add.
 pub(super) const MOST: usize = 1000 * 1024;
@@ -160,7 +160,7 @@ mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
-    use crate::foreign::{Foreign, How};
+    use crate::host::untrusted_path::{Foreign, How};
 
     fn read(path: &Path) -> Result<FileTree, Obstacle> {
         super::read(&Foreign::default().find(path, How::Follow).unwrap())

@@ -7,8 +7,8 @@ use std::env::consts::ARCH;
 use shoal_dockerfile::{Dockerfile, Kind, Origin, PlanOptions};
 use shoal_proto::spec::image_name;
 
+use crate::cli::platform::platform;
 use crate::command::build::run::Job;
-use crate::command::platform::platform;
 
 /// Lets jobs wait for those that make what their Dockerfiles name.
 pub(super) fn find(jobs: &mut [Job]) {

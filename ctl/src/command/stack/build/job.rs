@@ -13,7 +13,7 @@ use crate::command::build::options::{caches, epoch};
 use crate::command::build::run::Job;
 use crate::command::build::secret;
 use crate::command::stack::written::Written;
-use crate::foreign::Foreign;
+use crate::host::untrusted_path::Foreign;
 
 /// One for each image: services that say the same of one have it together. `image`: what another service of the
 /// file runs, which is not built now.

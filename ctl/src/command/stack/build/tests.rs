@@ -104,7 +104,7 @@ fn all_that_is_missing_is_told_with_its_line() {
 #[test]
 fn platforms_that_no_node_has_are_not_built_for() {
     let of = |names: &[&str]| -> Vec<Platform> {
-        let one = |name: &&str| crate::command::platform::platform(name).unwrap();
+        let one = |name: &&str| crate::cli::platform::platform(name).unwrap();
         names.iter().map(one).collect()
     };
     for (asked, used, built) in [

@@ -1,0 +1,13 @@
+//! Command-line handling shared by all commands: flag types, defaults, completion and man pages.
+//!
+//! May depend on `ui`, `host` and the argument definitions in `command`.
+
+pub(crate) mod all_nodes;
+pub(crate) mod bool_flag;
+pub(crate) mod completion;
+pub(crate) mod docker_config;
+pub(crate) mod lazy_args;
+pub(crate) mod man_pages;
+pub(crate) mod platform;
+pub(crate) mod suggest;
+pub(crate) mod unsupported;

@@ -1,0 +1,352 @@
+//! What a shell offers when somebody presses tab: commands, options, and the names of what there is. The shells ask
+//! `ctl complete` with the words so far; its scripts are the same for all versions.
+
+mod scripts;
+
+use std::time::Duration;
+
+use clap::{Arg, Args, Command, CommandFactory};
+use shoal_proto::v1::{
+    ListContainersRequest, ListImagesRequest, ListNetworksRequest, ListNodesRequest,
+    ListPayloadsRequest, ListServicesRequest, ListStacksRequest, ListVolumesRequest, PayloadKind,
+};
+
+use crate::client::{self, Client, Freshness};
+use crate::command::Cli;
+use crate::ui::output;
+pub(crate) use scripts::Completion;
+
+/// Somebody waits with a hand on the keyboard.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// What a container may be on: a network, or what a node has itself.
+const MODE: &str = "NETWORK MODE";
+/// A path in a container begins so, and goes on behind the colon.
+const PATH: &str = "CONTAINER:";
+/// A service, and behind the equals sign a number.
+const SCALED: &str = "SERVICE=";
+
+/// Print what the last word may become.
+#[derive(Debug, Args)]
+pub(crate) struct Complete {
+    /// The words behind "ctl"; the last is not finished, and may be empty
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    words: Vec<String>,
+}
+
+/// What a word may be.
+#[derive(Debug, PartialEq, Eq)]
+enum Wanted {
+    Words(Vec<String>),
+    /// Names of things of a kind, as the usage calls it: `CONTAINER`; or [`MODE`], or [`PATH`].
+    Names(String),
+    /// The shell's own business.
+    Files,
+}
+
+impl Complete {
+    /// Prints them, one a line; nothing where the shell's files will do.
+    pub(crate) async fn run(&self, host: &str) -> anyhow::Result<()> {
+        let last = self.words.last().map(String::as_str).unwrap_or_default();
+        let (typed, option) = apart(&self.words);
+        let mut words = match wanted(&Cli::command(), &typed) {
+            Wanted::Words(words) => words,
+            Wanted::Names(kind) => tokio::time::timeout(PATIENCE, names(host, &kind))
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .into_iter()
+                .flatten()
+                .filter(|name| is_plain(name))
+                .collect(),
+            Wanted::Files => Vec::new(),
+        };
+        words.iter_mut().for_each(|word| word.insert_str(0, &option));
+        words.retain(|word| word.starts_with(last));
+        words.sort();
+        words.dedup();
+        words.iter().try_for_each(output::line)
+    }
+}
+
+/// Whether it is one word to every shell, and no option. Bash puts it on the line as it is, and a node says its own name.
+fn is_plain(name: &str) -> bool {
+    !name.starts_with('-')
+        && name.chars().all(|one| one.is_alphanumeric() || "_-.:/=@+".contains(one))
+}
+
+/// The words with a last one such as `--network=ne` as two, and what of it stands before the value.
+fn apart(words: &[String]) -> (Vec<String>, String) {
+    let last = words.last().filter(|last| last.starts_with("--"));
+    match last.and_then(|last| last.split_once('=')) {
+        Some((option, value)) => {
+            let two = [option, value].map(str::to_owned);
+            ([&words[..words.len() - 1], &two].concat(), format!("{option}="))
+        }
+        None => (words.to_vec(), String::new()),
+    }
+}
+
+fn takes_value(arg: &Arg) -> bool {
+    let values = arg.get_num_args().map_or(1, |range| range.min_values());
+    arg.get_action().takes_values() && values > 0
+}
+
+/// The option that a word is, when its value is the next word.
+fn awaiting<'c>(root: &'c Command, command: &'c Command, word: &str) -> Option<&'c Arg> {
+    let own = command.get_arguments().chain(root.get_arguments());
+    let own: Vec<&Arg> = own.filter(|arg| !arg.is_positional()).collect();
+    let mut own = own.into_iter();
+    let found = match word.strip_prefix("--") {
+        Some(long) => own
+            .find(|arg| arg.get_long_and_visible_aliases().is_some_and(|all| all.contains(&long))),
+        // The first letter that takes a value has the rest of the word for it, if there is one.
+        None => {
+            let of = |letter| own.clone().find(|arg| arg.get_short() == Some(letter));
+            let mut letters = word.chars().skip(1);
+            let first = letters.find_map(|letter| of(letter).filter(|arg| takes_value(arg)));
+            first.filter(|_| letters.next().is_none())
+        }
+    };
+    found.filter(|arg| takes_value(arg))
+}
+
+fn wanted(root: &Command, words: &[String]) -> Wanted {
+    let Some((last, before)) = words.split_last() else { return Wanted::Files };
+    let (mut command, mut path, mut positionals) = (root, Vec::new(), 0);
+    let mut option = None;
+    for word in before {
+        if option.take().is_some() {
+            continue;
+        }
+        if word.len() > 1 && word.starts_with('-') {
+            option = awaiting(root, command, word);
+        } else if let Some(next) = command.find_subcommand(word).filter(|_| positionals == 0) {
+            command = next;
+            path.push(next.get_name());
+        } else {
+            positionals += 1;
+        }
+    }
+    if let Some(option) = option {
+        // What is new has a name of its own.
+        let long = option.get_long().unwrap_or_default();
+        return if long == "name" { Wanted::Files } else { value(option, long) };
+    }
+    let mut positional = command.get_positionals();
+    let ends_options = command.get_positionals().any(Arg::is_trailing_var_arg_set);
+    if last.starts_with('-') && !(ends_options && positionals > 0) {
+        let all =
+            command.get_arguments().chain(root.get_arguments().filter(|arg| arg.is_global_set()));
+        let long = all.filter(|arg| !arg.is_hide_set()).filter_map(Arg::get_long);
+        return Wanted::Words(long.chain(["help"]).map(|long| format!("--{long}")).collect());
+    }
+    if command.has_subcommands() && command.get_positionals().next().is_none() {
+        let shown = command.get_subcommands().filter(|one| !one.is_hide_set());
+        return Wanted::Words(shown.map(|one| one.get_name().to_owned()).collect());
+    }
+    let Some(arg) = positional.nth(positionals).or_else(|| command.get_positionals().last()) else {
+        return Wanted::Files;
+    };
+    // A name that there is already is none for something new; NAME is of what the command is about.
+    let about = path.first().copied().unwrap_or_default();
+    match (
+        path.last(),
+        arg.get_value_names().and_then(|names| names.get(positionals).or(names.first())),
+    ) {
+        (Some(&"create"), Some(name)) if *name != "IMAGE" => Wanted::Files,
+        (Some(&"cp"), _) => Wanted::Names(PATH.to_owned()),
+        (_, Some(name)) if *name == "COMMAND" => Wanted::Files,
+        (_, Some(name)) if *name == "NAME" && about != "inspect" => {
+            Wanted::Names(about.trim_end_matches('s').to_uppercase())
+        }
+        (_, Some(name)) => value(arg, name),
+        (_, None) => value(arg, arg.get_id().as_str()),
+    }
+}
+
+fn value(arg: &Arg, name: &str) -> Wanted {
+    let possible: Vec<String> =
+        arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
+    if !possible.is_empty() {
+        return Wanted::Words(possible);
+    }
+    let kind = name.to_uppercase();
+    // One may stand for several.
+    let kind = kind.strip_suffix('S').unwrap_or(&kind);
+    match kind {
+        "FILTER" => Wanted::Words(keys(arg)),
+        "NETWORK" if !arg.is_positional() => Wanted::Names(MODE.to_owned()),
+        "CONTAINER" | "SERVICE" | "STACK" | "NODE" | "NETWORK" | "VOLUME" | "IMAGE" | "NAME" => {
+            Wanted::Names(kind.to_owned())
+        }
+        "VOLUMES-FROM" | "LINK" => Wanted::Names("CONTAINER".to_owned()),
+        "SERVICE=REPLICA" => Wanted::Names(SCALED.to_owned()),
+        "LIKE" => Wanted::Names("SERVICE".to_owned()),
+        _ => Wanted::Files,
+    }
+}
+
+/// The keys of a filter, as its help names them: `name=PATTERN, label=…`.
+fn keys(arg: &Arg) -> Vec<String> {
+    let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    let words = help.split_whitespace().filter_map(|word| word.split_once('='));
+    words.map(|(key, _)| format!("{key}=")).collect()
+}
+
+async fn names(host: &str, kind: &str) -> anyhow::Result<Vec<String>> {
+    let mut client = client::connect(host, Freshness { stale: true }).await?;
+    // A worker knows its own alone.
+    let mut known = async |kind: &str| of_kind(&mut client, kind).await.unwrap_or_default();
+    Ok(match kind {
+        MODE => {
+            let own = ["bridge", "host", "none"].map(str::to_owned);
+            known("NETWORK").await.into_iter().chain(own).collect()
+        }
+        PATH => known("CONTAINER").await.into_iter().map(|name| name + ":").collect(),
+        SCALED => known("SERVICE").await.into_iter().map(|name| name + "=").collect(),
+        "NAME" => {
+            let mut all = Vec::new();
+            for kind in ["CONTAINER", "IMAGE", "VOLUME", "NETWORK", "SERVICE", "NODE"] {
+                all.extend(known(kind).await);
+            }
+            all
+        }
+        kind => known(kind).await,
+    })
+}
+
+/// The names of all that there is of a kind.
+pub(crate) async fn of_kind(client: &mut Client, kind: &str) -> anyhow::Result<Vec<String>> {
+    Ok(match kind {
+        "CONTAINER" => {
+            let request = ListContainersRequest { all: true, sizes: false };
+            let found = client.containers.list_containers(request).await?.into_inner().containers;
+            // Those of a service by their slots, which stay.
+            let called = |name: &str, task: &str| {
+                let slot = name.strip_suffix(task).and_then(|name| name.strip_suffix('.'));
+                slot.filter(|_| !task.is_empty()).unwrap_or(name).to_owned()
+            };
+            found.iter().map(|one| called(&one.name, &one.task_id)).collect()
+        }
+        "IMAGE" => {
+            let found =
+                client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
+            found.into_iter().flat_map(|one| one.tags).collect()
+        }
+        "VOLUME" => {
+            let found = client.volumes.list_volumes(ListVolumesRequest { sizes: false }).await?;
+            found.into_inner().volumes.into_iter().map(|one| one.name).collect()
+        }
+        "NETWORK" => {
+            let found = client.control.list_networks(ListNetworksRequest {}).await?;
+            let networks = found.into_inner().networks.into_iter();
+            networks.map(|one| one.spec.unwrap_or_default().name).collect()
+        }
+        "NODE" => {
+            let found =
+                client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+            found.into_iter().map(|one| one.spec.unwrap_or_default().name).collect()
+        }
+        "SERVICE" => {
+            let found = client.control.list_services(ListServicesRequest::default()).await?;
+            let services = found.into_inner().services.into_iter();
+            let service = services.map(|one| one.service.unwrap_or_default());
+            service.map(|one| one.spec.unwrap_or_default().name).collect()
+        }
+        "STACK" => {
+            let found = client.control.list_stacks(ListStacksRequest {}).await?.into_inner().stacks;
+            let stack = found.into_iter().map(|one| one.stack.unwrap_or_default());
+            stack.map(|one| one.spec.unwrap_or_default().name).collect()
+        }
+        "SECRET" | "CONFIG" => {
+            let kind = if kind == "SECRET" { PayloadKind::Secret } else { PayloadKind::Config };
+            let request = ListPayloadsRequest { kind: kind.into() };
+            let found = client.control.list_payloads(request).await?.into_inner().payloads;
+            let payload = found.into_iter().map(|one| one.payload.unwrap_or_default());
+            payload.map(|one| one.spec.unwrap_or_default().name).collect()
+        }
+        _ => Vec::new(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_is_offered_that_a_shell_would_act_on() {
+        for name in ["web.1", "127.0.0.1:5000/a_b:1", "web:", "web=", "küche"] {
+            assert!(is_plain(name), "{name}");
+        }
+        for name in ["a;id", "a b", "$(id)", "`id`", "a>b", "a*", "!!", "~", "--force"] {
+            assert!(!is_plain(name), "{name}");
+        }
+    }
+
+    fn at(line: &str) -> Wanted {
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        wanted(&Cli::command(), &apart(&words).0)
+    }
+
+    #[test]
+    fn names_are_offered_where_names_belong() {
+        for (line, kind) in [
+            ("stop ", "CONTAINER"),
+            ("stop a ", "CONTAINER"),
+            ("exec -it ", "CONTAINER"),
+            ("exec -u 0 w", "CONTAINER"),
+            ("container logs --tail 5 ", "CONTAINER"),
+            ("run --rm ", "IMAGE"),
+            ("run --network ", MODE),
+            ("run --network=n", MODE),
+            ("run -eA=w ", "IMAGE"),
+            ("images ", "IMAGE"),
+            ("service scale ", SCALED),
+            ("cp ", PATH),
+            ("cp file w", PATH),
+            ("run --volumes-from ", "CONTAINER"),
+            ("run --like ", "SERVICE"),
+            ("rmi ", "IMAGE"),
+            ("service ps ", "SERVICE"),
+            ("service create ", "IMAGE"),
+            ("stack rm ", "STACK"),
+            ("node update ", "NODE"),
+            ("node inspect ", "NODE"),
+            ("volume inspect ", "VOLUME"),
+            ("secret rm ", "SECRET"),
+            ("network connect ", "NETWORK"),
+            ("network connect net ", "CONTAINER"),
+            ("inspect ", "NAME"),
+        ] {
+            assert_eq!(at(line), Wanted::Names(kind.to_owned()), "{line}");
+        }
+        for line in [
+            "exec web ",
+            "run app -",
+            "volume create ",
+            "run --env-file ",
+            "run --name ",
+            "build ",
+            "build -t app ",
+        ] {
+            assert_eq!(at(line), Wanted::Files, "{line}");
+        }
+    }
+
+    #[test]
+    fn commands_options_and_their_values_are_offered() {
+        let words = |line: &str| match at(line) {
+            Wanted::Words(words) => words.join(" "),
+            other => format!("{other:?}"),
+        };
+        assert!(words("").contains("run") && !words("").contains("complete"));
+        assert!(words("service ").contains("rollback"));
+        assert!(words("ps --").contains("--no-trunc"));
+        assert_eq!(words("node update --availability "), "active pause drain");
+        assert_eq!(words("run --pull "), "always missing never");
+        for line in ["ps -f ", "container ls --filter "] {
+            assert!(words(line).starts_with("name= id= status= label= "), "{}", words(line));
+        }
+        assert_eq!(words("image prune --filter "), "until= label= label!=");
+    }
+}

@@ -1,0 +1,223 @@
+//! What Docker's settings say of commands, unless somebody says otherwise: how listings are printed (`psFormat` and
+//! its like), the keys that detach, and what prunes leave (docs.docker.com, "docker", "Configuration files").
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::Command;
+
+use super::unsupported;
+use crate::command::container::run::Keys;
+use crate::host::credentials;
+use crate::template::Template;
+use crate::ui::listing::Format;
+use crate::ui::output;
+
+/// What an option of a command has there.
+struct Setting {
+    name: &'static str,
+    /// As clap knows it.
+    option: &'static str,
+    check: fn(&str) -> Result<(), String>,
+}
+
+/// How a listing is printed.
+fn format(name: &'static str) -> Setting {
+    Setting { name, option: "format", check: |text| Format::parse(text).map(drop) }
+}
+
+/// That of a command, by its names.
+fn setting(path: &str) -> Option<Setting> {
+    Some(match path.strip_prefix("container ").unwrap_or(path) {
+        "ps" => format("psFormat"),
+        "stats" => format("statsFormat"),
+        "images" | "image ls" => format("imagesFormat"),
+        "network ls" => format("networksFormat"),
+        "volume ls" => format("volumesFormat"),
+        "node ls" => format("nodesFormat"),
+        "service ls" | "stack services" => format("servicesFormat"),
+        "service ps" | "stack ps" | "node ps" => format("tasksFormat"),
+        "secret ls" => format("secretFormat"),
+        "config ls" => format("configFormat"),
+        "service inspect" => Setting {
+            name: "serviceInspectFormat",
+            option: "format",
+            check: |text| Template::parse(text).map(drop),
+        },
+        "run" | "exec" | "attach" | "start" => Setting {
+            name: "detachKeys",
+            option: "detach_keys",
+            check: |text| Keys::parse(text).map(drop),
+        },
+        _ => return None,
+    })
+}
+
+/// Where the settings are, when `--config` before the command says so.
+pub(crate) fn folder(words: &[OsString]) -> Option<PathBuf> {
+    let mut words = words.iter().skip(1);
+    while let Some(word) = words.next() {
+        match word.to_str()? {
+            "--config" => return words.next().map(PathBuf::from),
+            "-H" | "--host" | "-l" | "--log-level" => drop(words.next()),
+            option if option.starts_with('-') => {
+                if let Some(folder) = option.strip_prefix("--config=") {
+                    return Some(folder.into());
+                }
+            }
+            _ => return None,
+        }
+    }
+    None
+}
+
+/// The agent, as far as it can be told before the words are understood: its list says by which links the settings are read.
+pub(crate) fn host(words: &[OsString]) -> Option<String> {
+    let mut words = words.iter().filter_map(|word| word.to_str());
+    while let Some(word) = words.next() {
+        let value = match word {
+            "-H" | "--host" => words.next(),
+            _ => ["--host=", "-H=", "-H"].iter().find_map(|option| word.strip_prefix(option)),
+        };
+        if let Some(host) = value.filter(|host| host.starts_with("unix://")) {
+            return Some(host.to_owned());
+        }
+    }
+    std::env::var("SHOAL_HOST").ok()
+}
+
+/// The command as the user's settings have it. `words`: as typed.
+pub(crate) fn usual(root: Command, words: &[OsString]) -> Command {
+    let path = unsupported::path(&root, words);
+    let Some(setting) = setting(&path.join(" ")) else { return root };
+    let Some(text) = credentials::setting(setting.name) else { return root };
+    match (setting.check)(&text) {
+        Ok(()) => with(root, &path, setting.option, text.leak()),
+        Err(why) => {
+            output::note(format!("warning: {} in Docker's settings: {why}", setting.name));
+            root
+        }
+    }
+}
+
+/// `text`: clap keeps it for as long as this process runs.
+fn with(command: Command, path: &[String], option: &'static str, text: &'static str) -> Command {
+    if let Some((first, rest)) = path.split_first() {
+        return command.mut_subcommand(first, |command| with(command, rest, option, text));
+    }
+    let has_ids = command.get_arguments().any(|arg| arg.get_id().as_str() == "quiet");
+    command.mut_arg(option, |arg| {
+        let arg = arg.default_value(text);
+        // Who wants ids alone gets them.
+        match has_ids && option == "format" {
+            true => arg.default_value_if("quiet", "true", Some("table")),
+            false => arg,
+        }
+    })
+}
+
+/// Adds the filters that the settings have for all that prunes (`pruneFilters`), as if they had been typed. What was
+/// typed goes before them.
+pub(crate) fn add_prune_filters(root: &Command, words: &mut Vec<OsString>) {
+    let path = unsupported::path(root, words);
+    if path.last().is_some_and(|name| name == "prune") {
+        let more = prune_filters(&path.join(" "), words, &credentials::settings("pruneFilters"));
+        words.extend(more);
+    }
+}
+
+fn prune_filters(path: &str, typed: &[OsString], filters: &[String]) -> Vec<OsString> {
+    let is_typed = |text: &str| typed.iter().any(|word| word.to_string_lossy().ends_with(text));
+    let is_about_time = |word: &OsString| word.to_string_lossy().contains("until=");
+    let is_wanted = |filter: &&String| match filter.split_once('=') {
+        Some(("until", _)) => match path.split(' ').next() {
+            // A volume is not made for a time, and of what builds leave there is one.
+            Some("volume" | "registry") => false,
+            Some("build" | "builder") => typed.iter().all(|word| !is_about_time(word)),
+            _ => true,
+        },
+        Some((name @ ("label" | "label!"), label)) => {
+            let opposite = if name == "label" { "label!" } else { "label" };
+            // What builds leave has no labels.
+            !path.starts_with("build")
+                && !path.starts_with("registry")
+                && !is_typed(&format!("{opposite}={label}"))
+        }
+        _ => false,
+    };
+    // There volumes may go too, which have no age: only one that was typed is refused for them.
+    let option = if path == "system prune" { "--usual-filter" } else { "--filter" };
+    let wanted = filters.iter().filter(is_wanted);
+    wanted.map(|filter| format!("{option}={filter}").into()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, FromArgMatches};
+
+    use super::*;
+    use crate::cli::bool_flag;
+    use crate::command::Cli;
+
+    fn read(line: &str, text: &'static str) -> String {
+        let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+        let root = bool_flag::taught(Cli::command());
+        let path = unsupported::path(&root, &words);
+        let setting = setting(&path.join(" ")).unwrap();
+        (setting.check)(text).unwrap();
+        let command = with(root, &path, setting.option, text);
+        let mut found = command.try_get_matches_from(words).unwrap();
+        format!("{:?}", Cli::from_arg_matches_mut(&mut found).unwrap())
+    }
+
+    #[test]
+    fn a_setting_holds_until_somebody_says_otherwise() {
+        for line in ["ctl ps", "ctl container ls -a", "ctl service list", "ctl stats"] {
+            assert!(read(line, "{{.ID}}").contains("format: Lines"), "{line}");
+        }
+        for line in ["ctl ps -aq", "ctl ps --format table", "ctl node ls --quiet"] {
+            assert!(read(line, "{{.ID}}").contains("format: Table"), "{line}");
+        }
+        assert!(read("ctl service inspect web", "{{.ID}}").contains("format: Some(Template"));
+        for line in ["ctl run app", "ctl container exec web sh", "ctl attach web", "ctl start web"]
+        {
+            assert!(read(line, "ctrl-e,q").contains("detach_keys: Keys([5, 113])"), "{line}");
+        }
+        assert!(read("ctl run --detach-keys a app", "ctrl-e").contains("Keys([97])"));
+    }
+
+    #[test]
+    fn where_the_settings_are_stands_before_the_command() {
+        for (line, expected) in [
+            ("ctl --config x ps", Some("x")),
+            ("ctl -H unix:///a -D --config=x ps", Some("x")),
+            ("ctl ps", None),
+            ("ctl service create --config x app", None),
+        ] {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            assert_eq!(folder(&words), expected.map(PathBuf::from), "{line}");
+        }
+    }
+
+    #[test]
+    fn prunes_leave_what_the_settings_say_unless_it_was_asked_for() {
+        let filters = ["until=24h", "label!=keep", "nonsense"].map(str::to_owned);
+        let added = |line: &str| {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let path = unsupported::path(&Cli::command(), &words).join(" ");
+            let more = prune_filters(&path, &words, &filters).into_iter();
+            more.map(|word| word.into_string().unwrap()).collect::<Vec<_>>().join(" ")
+        };
+        for (line, filters) in [
+            ("ctl system prune -f", "--usual-filter=until=24h --usual-filter=label!=keep"),
+            ("ctl container prune", "--filter=until=24h --filter=label!=keep"),
+            ("ctl volume prune", "--filter=label!=keep"),
+            ("ctl builder prune", "--filter=until=24h"),
+            ("ctl builder prune --filter until=1h", ""),
+            ("ctl image prune --filter label=keep", "--filter=until=24h"),
+            ("ctl registry prune", ""),
+        ] {
+            assert_eq!(added(line), filters, "{line}");
+        }
+    }
+}

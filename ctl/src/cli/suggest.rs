@@ -1,0 +1,58 @@
+//! What somebody may have meant by a name that there is not.
+
+use shoal_proto::text::suggest;
+use shoal_proto::v1::ListServicesRequest;
+
+use super::completion::of_kind;
+use crate::client::Client;
+
+/// So many are offered.
+pub(crate) const MOST: usize = 3;
+
+/// `did you mean shop_app?`, for an error of the form "no such service: app".
+pub(crate) async fn hint(client: &mut Client, words: &str) -> Option<String> {
+    let (kind, name) = words.strip_prefix("no such ")?.split_once(": ")?;
+    let mut known = of_kind(client, &kind.to_uppercase()).await.ok()?;
+    if kind == "container" {
+        // They are called by their services too.
+        let services = client.control.list_services(ListServicesRequest::default()).await;
+        let services = services.map(|found| found.into_inner().services).unwrap_or_default();
+        let service = services.into_iter().map(|one| one.service.unwrap_or_default());
+        known.extend(service.map(|one| one.spec.unwrap_or_default().name));
+    }
+    let near = alike(name, known);
+    (!near.is_empty()).then(|| format!("did you mean {}?", near.join(", ")))
+}
+
+/// Those whose last part it is, else those that are a slip of a finger away.
+fn alike(name: &str, mut known: Vec<String>) -> Vec<String> {
+    known.sort();
+    known.dedup();
+    let is_last = |one: &&String| {
+        let rest = one.strip_suffix(name);
+        rest.is_some_and(|rest| rest.ends_with(['_', '-', '.', '/']))
+    };
+    let mut found: Vec<String> = known.iter().filter(is_last).cloned().collect();
+    if found.is_empty() {
+        let most = if name.chars().count() > 4 { 2 } else { 1 };
+        let is_near = |one: &String| suggest::slips(name, one) <= most;
+        found = known.into_iter().filter(is_near).collect();
+    }
+    found.truncate(MOST);
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_part_of_a_name_or_a_slip_is_enough() {
+        let known = ["shop_app", "shop_web", "blog_app", "db"].map(str::to_owned).to_vec();
+        assert_eq!(alike("app", known.clone()), ["blog_app", "shop_app"]);
+        assert_eq!(alike("shop_wbe", known.clone()), ["shop_web"]);
+        assert_eq!(alike("dc", known.clone()), ["db"]);
+        assert_eq!(alike("bd", known.clone()), ["db"]);
+        assert!(alike("mail", known).is_empty());
+    }
+}

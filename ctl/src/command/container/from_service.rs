@@ -1,0 +1,304 @@
+//! `ctl run --like SERVICE`: a container of one's own with a service's settings, for a migration or a look around.
+
+mod placement;
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+use shoal_proto::spec::colocation::OF_SERVICE;
+use shoal_proto::spec::template::{Facts, expand, is_meant};
+use shoal_proto::v1::{
+    ContainerConfig, ContainerNetwork, ContainerSpec, GetServiceRequest, ListNetworksRequest,
+    NetworkSpec, Service, TaskSpec,
+};
+
+use super::links_volumes_from::take;
+use crate::client::Client;
+use placement::Home;
+
+/// What there is to be had of a service.
+#[derive(Debug, Default)]
+pub(super) struct Like {
+    spec: ContainerSpec,
+    networks: Vec<ContainerNetwork>,
+    /// The service's id and name.
+    service: (String, String),
+}
+
+impl Like {
+    /// Where a node has what the service has, the client asks that one from then on. `own`: what somebody has asked for.
+    ///
+    /// # Errors
+    /// There is no such service, or its settings have placeholders that mean nothing.
+    pub(super) async fn of(
+        client: &mut Client,
+        service: &str,
+        own: &ContainerConfig,
+    ) -> anyhow::Result<Self> {
+        let request = GetServiceRequest { service: service.to_owned() };
+        let service = client.control.get_service(request).await?.into_inner().service;
+        let service = service.unwrap_or_default();
+        let networks = client.control.list_networks(ListNetworksRequest {}).await?.into_inner();
+        let networks = networks.networks.into_iter();
+        let specs: BTreeMap<String, NetworkSpec> =
+            networks.map(|one| (one.id, one.spec.unwrap_or_default())).collect();
+        let spec = service.spec.clone().unwrap_or_default();
+        let task = spec.task.clone().unwrap_or_default();
+        let mode = own.spec.as_ref().map_or("", |spec| &spec.network_mode);
+        let has_network = !own.networks.is_empty() || !mode.is_empty();
+        let is_inside = !has_network && !takes_any(&task, &specs);
+        let home = Home::of(client, &spec, is_inside).await?;
+        let mut like = Self::new(&service, &home, &specs).map_err(anyhow::Error::msg)?;
+        for from in task.volumes_from.iter().filter(|from| home.has(&from.service)) {
+            let name = home.container(&from.service);
+            take(&mut client.containers, &mut like.spec, &name, from.read_only).await?;
+        }
+        Ok(like)
+    }
+
+    /// `networks`: by their ids.
+    fn new(
+        service: &Service,
+        home: &Home,
+        networks: &BTreeMap<String, NetworkSpec>,
+    ) -> Result<Self, String> {
+        let of_service = service.spec.clone().unwrap_or_default();
+        let task = of_service.task.unwrap_or_default();
+        let takes_any = takes_any(&task, networks);
+        let mut spec = ContainerSpec {
+            // Others look for the service by these, and would find this container.
+            name: String::new(),
+            hostname: String::new(),
+            // They go with the service's own command.
+            post_start: Vec::new(),
+            pre_stop: Vec::new(),
+            // Who runs it says so.
+            tty: false,
+            open_stdin: false,
+            stdin_once: false,
+            ..task.container.clone().unwrap_or_default()
+        };
+        for mode in
+            [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode, &mut spec.uts_mode]
+        {
+            if let Some(other) = mode.strip_prefix(OF_SERVICE) {
+                *mode = format!("container:{}", home.container(other));
+            }
+        }
+        if !takes_any {
+            // A network is for services alone: it is where the first task is.
+            spec.network_mode = format!("container:{}", home.container(&of_service.name));
+        }
+        let place = |network: &NetworkSpec| ContainerNetwork {
+            network: network.name.clone(),
+            ..ContainerNetwork::default()
+        };
+        let networks = own(&task, networks).filter(|_| takes_any).map(place).collect();
+        let facts = FirstTask { service, home };
+        for variable in &mut spec.env {
+            if let Some((name, value)) =
+                variable.split_once('=').filter(|(_, value)| is_meant(value))
+            {
+                *variable = format!("{name}={}", expand(value, &facts)?);
+            }
+        }
+        for mount in &mut spec.mounts {
+            mount.source = expand(&mount.source, &facts)?;
+        }
+        Ok(Self { spec, networks, service: (service.id.clone(), of_service.name) })
+    }
+
+    /// Puts it below what somebody has asked for: that takes the place of the service's, and is added to lists.
+    ///
+    /// # Errors
+    /// Never, as both are messages of the same kind.
+    pub(super) fn apply(self, config: &mut ContainerConfig) -> anyhow::Result<()> {
+        let Self { mut spec, networks, service } = self;
+        (config.service_id, config.service_name) = service;
+        let own = config.spec.take().unwrap_or_default();
+        if own.set_command {
+            // An entrypoint of one's own takes the command away, as an image's.
+            (spec.command, spec.args, spec.set_args) = (Vec::new(), Vec::new(), false);
+        }
+        if own.set_args {
+            spec.args.clear();
+        }
+        if own.healthcheck.is_some() {
+            spec.healthcheck = None;
+        }
+        if own.log.is_some() {
+            spec.log = None;
+        }
+        let is_free = |target: &str| own.mounts.iter().all(|given| given.target != target);
+        spec.mounts.retain(|mount| is_free(&mount.target));
+        let sets = |name: &str| own.env.iter().any(|given| given.split('=').next() == Some(name));
+        spec.payloads.retain(|payload| match payload.env.as_str() {
+            "" => is_free(&payload.target),
+            name => !sets(name),
+        });
+        for (given, list) in [
+            (&own.dns, &mut spec.dns),
+            (&own.dns_search, &mut spec.dns_search),
+            (&own.dns_options, &mut spec.dns_options),
+        ] {
+            if !given.is_empty() {
+                list.clear();
+            }
+        }
+        if !config.networks.is_empty() {
+            spec.network_mode.clear();
+        } else if own.network_mode.is_empty() {
+            config.networks = networks;
+        }
+        // Protocol Buffers, "Last One Wins": set fields replace, lists and maps are joined.
+        spec.merge(own.encode_to_vec().as_slice())?;
+        config.spec = Some(spec);
+        Ok(())
+    }
+}
+
+/// The networks that the service is on; `networks`: by their ids.
+fn own<'a>(
+    task: &'a TaskSpec,
+    networks: &'a BTreeMap<String, NetworkSpec>,
+) -> impl Iterator<Item = &'a NetworkSpec> {
+    task.networks.iter().filter_map(move |one| networks.get(&one.network_id))
+}
+
+/// Whether all of them take single containers.
+fn takes_any(task: &TaskSpec, networks: &BTreeMap<String, NetworkSpec>) -> bool {
+    own(task, networks).all(|network| network.attachable)
+}
+
+/// What placeholders stand for: the first of the service's tasks, so that its volumes are that one's.
+struct FirstTask<'a> {
+    service: &'a Service,
+    home: &'a Home,
+}
+
+impl Facts for FirstTask<'_> {
+    fn field(&self, name: &str) -> Option<String> {
+        let service = self.service.spec.clone().unwrap_or_default().name;
+        let node = &self.home.node;
+        let platform = node.description.clone().unwrap_or_default().platform.unwrap_or_default();
+        Some(match name {
+            ".Service.ID" => self.service.id.clone(),
+            ".Service.Name" => service,
+            ".Task.Name" => self.home.container(&service),
+            ".Task.Slot" => self.home.slot(&service).to_string(),
+            ".Node.ID" => node.id.clone(),
+            ".Node.Hostname" => node.spec.clone().unwrap_or_default().name,
+            ".Node.Platform.OS" => platform.os,
+            ".Node.Platform.Architecture" => platform.architecture,
+            _ => return None,
+        })
+    }
+
+    fn call(&self, function: &str, argument: &str) -> Result<String, String> {
+        Err(format!("{function} {argument:?} is for files of configs"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::{Mount, NetworkAttachmentSpec, PayloadReference, ServiceSpec};
+
+    use super::*;
+
+    fn texts(words: &[&str]) -> Vec<String> {
+        words.iter().map(|&word| word.to_owned()).collect()
+    }
+
+    fn like(attachable: bool) -> Like {
+        let mount = |source: &str, target: &str| Mount {
+            source: source.to_owned(),
+            target: target.to_owned(),
+            ..Mount::default()
+        };
+        let payload = |target: &str, env: &str| PayloadReference {
+            target: target.to_owned(),
+            env: env.to_owned(),
+            ..PayloadReference::default()
+        };
+        let container = ContainerSpec {
+            image: "shop:1".to_owned(),
+            command: texts(&["/web"]),
+            set_command: true,
+            args: texts(&["serve"]),
+            set_args: true,
+            env: texts(&["SLOT={{.Task.Slot}}", "LEVEL=info"]),
+            mounts: vec![mount("data-{{.Task.Slot}}", "/data"), mount("logs", "/logs")],
+            hostname: "shop".to_owned(),
+            user: "app".to_owned(),
+            tty: true,
+            payloads: vec![payload("/run/secrets/key", ""), payload("", "MODE")],
+            ..ContainerSpec::default()
+        };
+        let network_id = "n1".to_owned();
+        let task = TaskSpec {
+            container: Some(container),
+            networks: vec![NetworkAttachmentSpec { network_id, ..Default::default() }],
+            ..TaskSpec::default()
+        };
+        let name = "shop_web".to_owned();
+        let spec = ServiceSpec { name, task: Some(task), ..ServiceSpec::default() };
+        let service = Service { spec: Some(spec), ..Service::default() };
+        let name = "shop_default".to_owned();
+        let network = NetworkSpec { name, attachable, ..NetworkSpec::default() };
+        let networks = BTreeMap::from([("n1".to_owned(), network)]);
+        Like::new(&service, &Home::default(), &networks).unwrap()
+    }
+
+    fn made(own: ContainerSpec) -> (ContainerSpec, Vec<String>) {
+        let mut config = ContainerConfig { spec: Some(own), ..ContainerConfig::default() };
+        like(true).apply(&mut config).unwrap();
+        let networks = config.networks.into_iter().map(|one| one.network).collect();
+        (config.spec.unwrap(), networks)
+    }
+
+    #[test]
+    fn a_container_has_what_the_services_first_task_has() {
+        let (spec, networks) = made(ContainerSpec::default());
+        assert_eq!((spec.image.as_str(), spec.user.as_str()), ("shop:1", "app"));
+        assert_eq!([spec.command, spec.args].concat(), ["/web", "serve"]);
+        assert_eq!(spec.env, ["SLOT=1", "LEVEL=info"]);
+        assert_eq!(spec.mounts[0].source, "data-1");
+        assert_eq!(spec.payloads.len(), 2, "secrets and configs too");
+        assert_eq!(networks, ["shop_default"]);
+        assert!(spec.hostname.is_empty() && !spec.tty, "nobody finds it in the service's place");
+    }
+
+    #[test]
+    fn on_a_network_for_services_alone_it_is_where_the_first_task_is() {
+        let mut config = ContainerConfig::default();
+        like(false).apply(&mut config).unwrap();
+        assert_eq!(config.spec.unwrap().network_mode, "container:shop_web.1");
+        assert!(config.networks.is_empty());
+    }
+
+    #[test]
+    fn what_is_said_besides_goes_before_the_services() {
+        let mount = |target: &str| Mount { target: target.to_owned(), ..Mount::default() };
+        let (spec, networks) = made(ContainerSpec {
+            args: texts(&["migrate"]),
+            set_args: true,
+            env: texts(&["LEVEL=debug", "MODE=test"]),
+            mounts: vec![mount("/data"), mount("/run/secrets/key")],
+            network_mode: "none".to_owned(),
+            tty: true,
+            ..ContainerSpec::default()
+        });
+        assert_eq!([spec.command, spec.args].concat(), ["/web", "migrate"]);
+        assert_eq!(spec.env[2..], ["LEVEL=debug", "MODE=test"]);
+        assert!(spec.payloads.is_empty());
+        let sources: Vec<&str> = spec.mounts.iter().map(|mount| mount.source.as_str()).collect();
+        assert_eq!(sources, ["logs", "", ""]);
+        assert!(networks.is_empty() && spec.tty);
+        let (spec, _) = made(ContainerSpec {
+            command: texts(&["sh"]),
+            set_command: true,
+            ..ContainerSpec::default()
+        });
+        assert_eq!((spec.command, spec.args), (texts(&["sh"]), Vec::new()));
+    }
+}

@@ -1,0 +1,180 @@
+//! What a container has of its node, and how far it is kept apart from it: devices, rights,
+//! namespaces, its log. The same for a single one and for a service's.
+
+use anyhow::Context;
+use clap::Args;
+use shoal_proto::v1::{ContainerSpec, Device, LogDriver};
+
+use super::limits::bytes;
+use super::options::pairs;
+
+use crate::host::untrusted_path::Foreign;
+
+/// Each that is given takes the place of what there was.
+#[derive(Debug, Args)]
+pub(in crate::command) struct Access {
+    /// Domain name
+    #[arg(long)]
+    domainname: Option<String>,
+    /// Size of /dev/shm [default: 64m]
+    #[arg(long, value_name = "SIZE", value_parser = bytes)]
+    shm_size: Option<i64>,
+    /// Device of the host's: PATH[:PATH IN THE CONTAINER[:rwm]], or a CDI name: VENDOR/CLASS=NAME
+    #[arg(long, value_parser = device)]
+    device: Vec<Given>,
+    /// GPUs, as the node's CDI files name them: all, or "device=0,1"
+    #[arg(long, value_name = "GPUS", value_parser = gpus)]
+    gpus: Option<Gpus>,
+    /// Rule on devices: "c 189:* rwm"
+    #[arg(long, value_name = "RULE")]
+    device_cgroup_rule: Vec<String>,
+    /// All capabilities and devices, nothing hidden, no seccomp
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
+    privileged: Option<bool>,
+    /// seccomp=FILE|unconfined, no-new-privileges, apparmor=PROFILE, label=LABEL,
+    /// systempaths=unconfined
+    #[arg(long, value_name = "OPTION")]
+    security_opt: Vec<String>,
+    /// User namespace: host, or remapped to ids that are nobody's on the host
+    #[arg(long, value_name = "MODE")]
+    userns: Option<String>,
+    /// Pid namespace: host or container:NAME
+    #[arg(long, value_name = "MODE")]
+    pid: Option<String>,
+    /// IPC namespace: private, shareable, none (without /dev/shm), host or container:NAME
+    #[arg(long, value_name = "MODE")]
+    ipc: Option<String>,
+    /// UTS namespace: host or container:NAME
+    #[arg(long, value_name = "MODE")]
+    uts: Option<String>,
+    /// Cgroup namespace: private or host
+    #[arg(long, value_name = "MODE")]
+    cgroupns: Option<String>,
+    /// Control group that its own is made in, from the root: with others that share its limits
+    #[arg(long, value_name = "GROUP")]
+    cgroup_parent: Option<String>,
+    /// Annotation, for the hooks that devices bring: NAME=VALUE
+    #[arg(long)]
+    annotation: Vec<String>,
+    /// How gladly the kernel kills it for want of memory, from -1000 to 1000
+    #[arg(long, value_name = "NUMBER", allow_hyphen_values = true)]
+    oom_score_adj: Option<i32>,
+    /// Where its output goes: json-file, local, journald, none
+    #[arg(long, value_name = "DRIVER")]
+    log_driver: Option<String>,
+    /// max-size=20m, max-file=3, tag=NAME; labels=NAME,… and env=NAME,… are what "ctl logs --details" shows
+    #[arg(long, value_name = "OPTION")]
+    log_opt: Vec<String>,
+}
+
+impl Access {
+    /// # Errors
+    /// A profile can't be read.
+    pub(in crate::command) fn apply(&self, spec: &mut ContainerSpec) -> anyhow::Result<()> {
+        fn set<T: Clone>(field: &mut T, given: &Option<T>) {
+            if let Some(given) = given {
+                field.clone_from(given);
+            }
+        }
+        set(&mut spec.domainname, &self.domainname);
+        set(&mut spec.shm_size_bytes, &self.shm_size);
+        set(&mut spec.privileged, &self.privileged);
+        set(&mut spec.userns_mode, &self.userns);
+        set(&mut spec.pid_mode, &self.pid);
+        set(&mut spec.ipc_mode, &self.ipc);
+        set(&mut spec.uts_mode, &self.uts);
+        set(&mut spec.cgroup_mode, &self.cgroupns);
+        set(&mut spec.cgroup_parent, &self.cgroup_parent);
+        if !self.annotation.is_empty() {
+            spec.annotations = pairs(&self.annotation);
+        }
+        spec.oom_score_adj = self.oom_score_adj.or(spec.oom_score_adj);
+        if !self.device.is_empty() || self.gpus.is_some() {
+            spec.devices.clear();
+            spec.cdi_devices = self.gpus.as_ref().map(|gpus| gpus.0.clone()).unwrap_or_default();
+        }
+        for given in &self.device {
+            match given {
+                Given::Path(device) => spec.devices.push(device.clone()),
+                Given::Named(name) => spec.cdi_devices.push(name.clone()),
+            }
+        }
+        if !self.device_cgroup_rule.is_empty() {
+            spec.device_cgroup_rules.clone_from(&self.device_cgroup_rule);
+        }
+        if !self.security_opt.is_empty() {
+            spec.security = security(&self.security_opt)?;
+        }
+        if self.log_driver.is_some() || !self.log_opt.is_empty() {
+            let name = self.log_driver.clone().unwrap_or_default();
+            spec.log = Some(LogDriver { name, options: pairs(&self.log_opt) });
+        }
+        Ok(())
+    }
+}
+
+/// A device, by its path or by the name that its vendor gives it.
+#[derive(Debug, Clone)]
+enum Given {
+    Path(Device),
+    Named(String),
+}
+
+/// CDI names.
+#[derive(Debug, Clone)]
+struct Gpus(Vec<String>);
+
+fn gpus(text: &str) -> Result<Gpus, String> {
+    // Whoever has made them: their nodes know.
+    let named = |name: &str| format!("gpu={name}");
+    let text = text.trim_matches('"');
+    match text.strip_prefix("device=") {
+        Some(list) if !list.is_empty() => Ok(Gpus(list.split(',').map(named).collect())),
+        None if text == "all" => Ok(Gpus(vec![named("all")])),
+        // So many, of those that there are: CDI names them by number from 0.
+        _ => match text.parse::<u32>() {
+            Ok(count @ 1..) => {
+                Ok(Gpus((0..count).map(|index| named(&index.to_string())).collect()))
+            }
+            _ => Err(format!("{text:?} is not all, a number, or device=NAME,…")),
+        },
+    }
+}
+
+fn device(text: &str) -> Result<Given, String> {
+    if !text.starts_with('/') && text.contains('=') {
+        return Ok(Given::Named(text.to_owned()));
+    }
+    device_at(text).map(Given::Path)
+}
+
+fn device_at(text: &str) -> Result<Device, String> {
+    let parts: Vec<&str> = text.split(':').collect();
+    let is_access = |text: &str| !text.is_empty() && text.chars().all(|c| "rwm".contains(c));
+    let (host, container, access) = match parts[..] {
+        [host] => (host, "", ""),
+        [host, access] if is_access(access) => (host, "", access),
+        [host, container] => (host, container, ""),
+        [host, container, access] if is_access(access) => (host, container, access),
+        _ => return Err(format!("{text:?} is not of the form PATH[:PATH[:rwm]]")),
+    };
+    Ok(Device {
+        host_path: host.to_owned(),
+        container_path: container.to_owned(),
+        access: access.to_owned(),
+    })
+}
+
+/// A profile is read here: the agent has no business with this user's files.
+fn security(options: &[String]) -> anyhow::Result<Vec<String>> {
+    let read = |option: &String| match option.strip_prefix("seccomp=") {
+        None | Some("unconfined") => Ok(option.clone()),
+        Some(path) => {
+            let text = Foreign::default()
+                .text(path)
+                .with_context(|| format!("can't read the seccomp profile {path}"))?;
+            Ok(format!("seccomp={text}"))
+        }
+    };
+    options.iter().map(read).collect()
+}

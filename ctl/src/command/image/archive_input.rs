@@ -1,0 +1,116 @@
+//! Archives for the agent: it reads a file where it is, if it sees it there, and is sent anything else.
+
+use std::fs::File;
+use std::io::{self, Seek};
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use anyhow::Context;
+use shoal_proto::v1::archive_part::Part;
+use shoal_proto::v1::{ArchivePart, HeldFile};
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Response, Status};
+
+use crate::host::untrusted_path::Foreign;
+
+/// Bytes in one message.
+const CHUNK: usize = 128 << 10;
+/// Messages under way.
+const BACKLOG: usize = 8;
+
+/// An archive that is open here.
+pub(super) struct Archive {
+    file: File,
+    /// For messages.
+    name: String,
+}
+
+impl Archive {
+    /// That file; none: standard input.
+    pub(super) fn open(path: Option<&Path>) -> anyhow::Result<Self> {
+        let (opened, name) = match path {
+            Some(path) => (Foreign::default().file(path), path.display().to_string()),
+            None => {
+                (io::stdin().as_fd().try_clone_to_owned().map(File::from), "standard input".into())
+            }
+        };
+        let file = opened.with_context(|| format!("can't read the archive {name}"))?;
+        Ok(Self { file, name })
+    }
+
+    /// Gives it to the agent by that call, which is made once more if the agent does not see the file.
+    ///
+    /// # Errors
+    /// The agent's, or that the archive can't be read.
+    pub(super) async fn give<T, Answer>(
+        self,
+        call: impl Fn(ReceiverStream<ArchivePart>) -> Answer,
+    ) -> anyhow::Result<T>
+    where
+        Answer: Future<Output = Result<Response<T>, Status>>,
+    {
+        if let Some(held) = self.held() {
+            let (sender, parts) = mpsc::channel(1);
+            sender.send(ArchivePart { part: Some(Part::File(held)) }).await?;
+            drop(sender);
+            match call(ReceiverStream::new(parts)).await {
+                Err(status) if status.code() == Code::FailedPrecondition => {}
+                answer => return Ok(answer?.into_inner()),
+            }
+        }
+        let (sender, parts) = mpsc::channel(BACKLOG);
+        let call = async { Ok(call(ReceiverStream::new(parts)).await?.into_inner()) };
+        // An archive that can't be read to its end cancels the call: half of one is never an image.
+        let ((), answer) = tokio::try_join!(self.send(sender), call)?;
+        Ok(answer)
+    }
+
+    /// What the agent finds it by. None for what it can't read from the beginning: a pipe, or a file that somebody has
+    /// read a part of.
+    fn held(&self) -> Option<HeldFile> {
+        let (found, mut file) = (self.file.metadata().ok()?, &self.file);
+        let is_whole = found.is_file() && file.stream_position().ok()? == 0;
+        is_whole.then(|| HeldFile {
+            descriptor: self.file.as_raw_fd().unsigned_abs(),
+            device: found.dev(),
+            inode: found.ino(),
+            path: self.name.clone(),
+        })
+    }
+
+    async fn send(self, sender: mpsc::Sender<ArchivePart>) -> anyhow::Result<()> {
+        let mut file = tokio::fs::File::from_std(self.file);
+        let mut buffer = vec![0; CHUNK];
+        loop {
+            let length = file.read(&mut buffer).await.context("can't read the archive")?;
+            let data = buffer[..length].to_vec().into();
+            let part = ArchivePart { part: Some(Part::Data(data)) };
+            if length == 0 || sender.send(part).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use super::*;
+
+    #[test]
+    fn only_a_whole_file_can_be_read_where_it_is() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("archive");
+        std::fs::write(&path, "archive").unwrap();
+        let mut archive = Archive::open(Some(&path)).unwrap();
+        assert_eq!(archive.held().unwrap().inode, std::fs::metadata(&path).unwrap().ino());
+        archive.file.read_exact(&mut [0; 3]).unwrap();
+        assert_eq!(archive.held(), None);
+        assert_eq!(Archive::open(Some(folder.path())).unwrap().held(), None);
+        assert!(Archive::open(Some(&folder.path().join("none"))).is_err());
+    }
+}

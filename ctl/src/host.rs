@@ -1,0 +1,7 @@
+//! Access to the user's machine: untrusted paths, atomic file writes and registry credentials.
+//!
+//! Must not depend on `command`.
+
+pub(crate) mod atomic_file;
+pub(crate) mod credentials;
+pub(crate) mod untrusted_path;

@@ -1,0 +1,257 @@
+//! Docker's settings (docs.docker.com, "docker login"): logins are among them, or who keeps them. What else is
+//! there stays.
+
+use std::collections::BTreeSet;
+use std::fs::{self, OpenOptions, Permissions};
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use anyhow::Context;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde::Serialize as _;
+use serde_json::ser::PrettyFormatter;
+use serde_json::{Map, Serializer, Value, json};
+use shoal_proto::spec::image_name;
+use shoal_proto::v1::RegistryLogin;
+
+use super::server;
+use crate::host::untrusted_path::{Foreign, Found, How, read_text};
+
+/// Where they are, if somebody has said so.
+pub(super) static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+
+/// The settings as they were read, to be changed and saved.
+pub(super) struct File {
+    path: PathBuf,
+    content: Map<String, Value>,
+}
+
+impl File {
+    /// None where there is no place for them: no HOME. A file that is not there has nothing in it.
+    pub(super) fn open() -> anyhow::Result<Option<Self>> {
+        let folder = || std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
+        let folder = FOLDER.get().cloned().or_else(folder);
+        let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker"));
+        match folder.filter(|folder| !folder.as_os_str().is_empty()).or_else(home) {
+            Some(folder) => Self::read(folder.join("config.json")).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    fn read(path: PathBuf) -> anyhow::Result<Self> {
+        let content = match Foreign::default().file(&path).and_then(read_text) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Map::new(),
+            Err(error) => {
+                return Err(error).with_context(|| format!("can't read {}", path.display()));
+            }
+            Ok(bytes) if bytes.iter().all(u8::is_ascii_whitespace) => Map::new(),
+            // What is wrong is said by line and column alone: there are secrets in it.
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+                let (line, column) = (error.line(), error.column());
+                anyhow::anyhow!("{}:{line}:{column}: it is not Docker's settings", path.display())
+            })?,
+        };
+        Ok(Self { path, content })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The program that keeps the login at a registry: `docker-credential-` and this.
+    pub(super) fn helper(&self, registry: &str) -> Option<&str> {
+        let own = self.content.get("credHelpers").and_then(Value::as_object);
+        let own =
+            own.into_iter().flatten().find(|(name, _)| image_name::registry(name) == registry);
+        let helper = own.map(|(_, helper)| helper).or_else(|| self.content.get("credsStore"));
+        helper.and_then(Value::as_str).filter(|helper| !helper.is_empty())
+    }
+
+    /// Where the user has logged in.
+    pub(super) fn registries(&self) -> BTreeSet<String> {
+        let lists = ["auths", "credHelpers"].into_iter().filter_map(|name| self.content.get(name));
+        let names = lists.filter_map(Value::as_object).flat_map(Map::keys);
+        names.map(|name| image_name::registry(name).to_owned()).collect()
+    }
+
+    /// Those of containers and builds (docs.docker.com, "Use a proxy server with the Docker CLI").
+    pub(super) fn proxies(&self) -> Vec<(String, String)> {
+        const NAMES: [(&str, &str); 5] = [
+            ("httpProxy", "HTTP_PROXY"),
+            ("httpsProxy", "HTTPS_PROXY"),
+            ("ftpProxy", "FTP_PROXY"),
+            ("noProxy", "NO_PROXY"),
+            ("allProxy", "ALL_PROXY"),
+        ];
+        let given = self.content.get("proxies").and_then(|all| all.get("default"));
+        let value = |key: &str| given?.get(key)?.as_str().map(str::to_owned);
+        NAMES.iter().filter_map(|(key, name)| Some(((*name).to_owned(), value(key)?))).collect()
+    }
+
+    /// A setting that is a text, and not an empty one.
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        let text = self.content.get(name)?.as_str()?;
+        (!text.is_empty()).then(|| text.to_owned())
+    }
+
+    /// A setting that is a list of texts.
+    pub(super) fn texts(&self, name: &str) -> Vec<String> {
+        let list = self.content.get(name).and_then(Value::as_array).into_iter().flatten();
+        list.filter_map(Value::as_str).map(str::to_owned).collect()
+    }
+
+    pub(super) fn get(&self, registry: &str) -> Option<RegistryLogin> {
+        let all = self.content.get("auths")?.as_object()?;
+        let mut same = all.iter().filter(|(name, _)| image_name::registry(name) == registry);
+        let entry = all.get(server(registry)).or_else(|| same.next().map(|(_, entry)| entry))?;
+        let text = |name: &str| entry.get(name).and_then(Value::as_str).map(str::to_owned);
+        let pair = text("auth").and_then(|text| BASE64_STANDARD.decode(text).ok());
+        let pair = pair.and_then(|bytes| String::from_utf8(bytes).ok());
+        let pair = pair.as_deref().and_then(|pair| pair.trim_end_matches('\0').split_once(':'));
+        let login = RegistryLogin {
+            registry: registry.to_owned(),
+            username: pair.map(|(user, _)| user.to_owned()).or_else(|| text("username"))?,
+            password: pair.map(|(_, word)| word.to_owned()).or_else(|| text("password"))?,
+            identity_token: text("identitytoken").unwrap_or_default(),
+        };
+        (!login.username.is_empty() || !login.identity_token.is_empty()).then_some(login)
+    }
+
+    /// `whole`: with its secrets, which else a program keeps.
+    pub(super) fn put(&mut self, login: &RegistryLogin, whole: bool) {
+        self.remove(&login.registry);
+        let pair = BASE64_STANDARD.encode(format!("{}:{}", login.username, login.password));
+        let entry = if whole { json!({"auth": pair}) } else { json!({}) };
+        let all = self.content.entry("auths").or_insert_with(|| json!({}));
+        if !all.is_object() {
+            *all = json!({});
+        }
+        all[server(&login.registry)] = entry;
+    }
+
+    /// False when there was nothing.
+    pub(super) fn remove(&mut self, registry: &str) -> bool {
+        let Some(all) = self.content.get_mut("auths").and_then(Value::as_object_mut) else {
+            return false;
+        };
+        let before = all.len();
+        all.retain(|name, _| image_name::registry(name) != registry);
+        all.len() != before
+    }
+
+    /// Replaces the file, for nobody else to read.
+    pub(super) fn save(&self) -> anyhow::Result<()> {
+        let failed = || format!("can't write {}", self.path.display());
+        let place = self.place().with_context(failed)?;
+        let path = place.place();
+        let new = path.with_extension(format!("json.{}", std::process::id()));
+        let write = || {
+            let mut text = Vec::new();
+            // As Docker writes it.
+            let formatter = PrettyFormatter::with_indent(b"\t");
+            self.content.serialize(&mut Serializer::with_formatter(&mut text, formatter))?;
+            let mut file =
+                OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+            file.write_all(&text)?;
+            file.sync_all()?;
+            fs::rename(&new, &path)
+        };
+        let written: std::io::Result<()> = write();
+        if written.is_err() {
+            // Half of it is of no use.
+            let _ = fs::remove_file(&new);
+        }
+        written.with_context(failed)
+    }
+
+    /// Where it is really kept: it may be a link. Its folder is made.
+    fn place(&self) -> std::io::Result<Found> {
+        let (foreign, (folder, _)) = (Foreign::default(), shoal_files::split(&self.path));
+        if !foreign.find(folder, How::Follow).is_ok_and(|found| found.stat().is_some()) {
+            let made = foreign.find(folder, How::MakeFolders)?;
+            fs::set_permissions(made.itself()?, Permissions::from_mode(0o700))?;
+        }
+        foreign.find(&self.path, How::Follow)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    fn file(text: &str) -> File {
+        let content = serde_json::from_str(text).unwrap();
+        File { path: PathBuf::new(), content }
+    }
+
+    #[test]
+    fn logins_are_read_as_docker_writes_them() {
+        let file = file(
+            r#"{"auths": {
+                "https://index.docker.io/v1/": {"auth": "YW5uOnNlOmNyZXQ="},
+                "https://registry.lan:5000/v1/": {"username": "bob", "password": "x"},
+                "tokens.lan": {"auth": "MDAwOg==", "identitytoken": "t"},
+                "kept.lan": {}
+            }, "credHelpers": {"aws.lan": "ecr"}, "proxies": {"default": {"httpsProxy": "http://p:1"}},
+            "psFormat": "{{.ID}}", "imagesFormat": ""}"#,
+        );
+        assert_eq!(file.text("psFormat").as_deref(), Some("{{.ID}}"));
+        assert_eq!((file.text("imagesFormat"), file.text("auths")), (None, None));
+        assert!(file.registries().iter().eq([
+            "aws.lan",
+            "docker.io",
+            "kept.lan",
+            "registry.lan:5000",
+            "tokens.lan"
+        ]));
+        assert_eq!(file.proxies(), [("HTTPS_PROXY".to_owned(), "http://p:1".to_owned())]);
+        let shown = |registry| {
+            let login = file.get(registry)?;
+            Some((login.username, login.password, login.identity_token))
+        };
+        let own = |parts: [&str; 3]| Some(parts.map(str::to_owned).into());
+        assert_eq!(shown("docker.io"), own(["ann", "se:cret", ""]));
+        assert_eq!(shown("registry.lan:5000"), own(["bob", "x", ""]));
+        assert_eq!(shown("tokens.lan"), own(["000", "", "t"]));
+        assert_eq!((shown("kept.lan"), shown("registry.lan")), (None, None));
+        assert_eq!((file.helper("aws.lan"), file.helper("docker.io")), (Some("ecr"), None));
+    }
+
+    #[test]
+    fn what_else_is_in_the_file_stays_and_nobody_else_reads_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("new/config.json");
+        let open = || File::read(path.clone()).unwrap();
+        let login = RegistryLogin {
+            registry: "docker.io".to_owned(),
+            username: "ann".to_owned(),
+            password: "secret".to_owned(),
+            ..RegistryLogin::default()
+        };
+        let mut first = open();
+        first.content.insert("detachKeys".to_owned(), json!("ctrl-e"));
+        first.put(&login, true);
+        first.save().unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        let mut second = open();
+        assert_eq!(second.get("docker.io"), Some(login));
+        assert!(second.remove("docker.io") && !second.remove("docker.io"));
+        second.save().unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        assert_eq!(text, "{\n\t\"detachKeys\": \"ctrl-e\",\n\t\"auths\": {}\n}");
+        assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_file_that_is_wrong_tells_nothing_of_what_is_in_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("config.json");
+        fs::write(&path, "{\"auths\": {\"a\": SECRET}}").unwrap();
+        let error = File::read(path).err().unwrap().to_string();
+        assert!(error.contains("config.json:1:") && !error.contains("SECRET"), "{error}");
+    }
+}

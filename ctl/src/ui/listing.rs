@@ -1,0 +1,233 @@
+//! How listings are printed: in columns, as JSON, or by a template, with Docker's names for what they show.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use clap::Args;
+use prost::{Message, Name};
+
+use crate::template::{Method, Template, Value};
+use crate::ui::output;
+
+/// How a listing is printed.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Listing {
+    /// table; json: a line for each, with Docker's names; api: all that is known, as one JSON array with the
+    /// names of the gRPC API; or a template: '{{.ID}} {{.Name}}', 'table {{.ID}}\t{{.Name}}'
+    #[arg(long, default_value = "table", value_parser = Format::parse)]
+    pub(crate) format: Format,
+}
+
+/// A listing whose ids can be had alone.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Ids {
+    #[command(flatten)]
+    pub(crate) listing: Listing,
+    /// Print ids (or names, where those are the ids people use) alone
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Format {
+    Table,
+    Json,
+    Api,
+    /// For each a line.
+    Lines(Template),
+    /// With heads, in columns that tabs part.
+    Columns(Template),
+}
+
+impl Format {
+    /// # Errors
+    /// What is wrong with the template.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        match text {
+            "" | "table" => return Ok(Self::Table),
+            "json" => return Ok(Self::Json),
+            "api" => return Ok(Self::Api),
+            _ => {}
+        }
+        // A shell's quotes leave them as they are.
+        let text = text.replace("\\t", "\t").replace("\\n", "\n");
+        match text.strip_prefix("table") {
+            Some(columns) => Template::parse(columns.trim_matches(' ')).map(Self::Columns),
+            None => Template::parse(&text).map(Self::Lines),
+        }
+    }
+}
+
+/// What can be shown of a thing, by Docker's names.
+#[derive(Debug, Clone)]
+pub(crate) struct Row {
+    /// What `-q` prints.
+    id: String,
+    fields: Value,
+}
+
+impl Row {
+    pub(crate) fn new(id: impl Into<String>, fields: Value) -> Self {
+        let fields = match fields {
+            // As Docker's JSON has them.
+            Value::Struct(mut fields) => {
+                fields.sort_by_key(|(name, _)| *name);
+                Value::Struct(fields)
+            }
+            other => other,
+        };
+        Self { id: id.into(), fields }
+    }
+
+    /// The text of a field.
+    pub(crate) fn cell(&self, name: &str) -> String {
+        self.fields.get(name).map(ToString::to_string).unwrap_or_default()
+    }
+}
+
+/// The columns of a listing.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Table<'a> {
+    /// Fields and their heads.
+    pub(crate) heads: &'a [(&'static str, &'static str)],
+    /// Those that are shown unless a template says which.
+    pub(crate) shown: &'a [&'static str],
+}
+
+impl Table<'_> {
+    fn head(&self, name: &str) -> &'static str {
+        self.heads.iter().find(|(own, _)| *own == name).map_or("", |(_, head)| *head)
+    }
+
+    /// For a template that has heads.
+    fn all_heads(&self) -> Value {
+        let heads = self.heads.iter().map(|(name, head)| (*name, Value::from(*head)));
+        // Of com.example.the-team it is "the team".
+        let label =
+            |name: &str| name.rsplit('.').next().unwrap_or_default().replace(['-', '_'], " ");
+        let label = ("Label", Method(Arc::new(label)).into());
+        Value::Struct(heads.chain([label]).collect())
+    }
+}
+
+impl Listing {
+    /// Prints the rows; of `api`, the messages that they were made of.
+    ///
+    /// # Errors
+    /// A template asks for what there is not, or it can't be written.
+    pub(crate) fn print<'a, M: Message + Name + 'a>(
+        &self,
+        table: Table<'_>,
+        rows: &[Row],
+        messages: impl IntoIterator<Item = &'a M>,
+    ) -> anyhow::Result<()> {
+        match &self.format {
+            Format::Api => output::json(messages),
+            format => format.print(table, rows),
+        }
+    }
+}
+
+impl Format {
+    /// Whether a template asks for a field.
+    pub(crate) fn has_field(&self, name: &str) -> bool {
+        match self {
+            Self::Lines(template) | Self::Columns(template) => {
+                template.to_string().contains(&format!(".{name}"))
+            }
+            Self::Table | Self::Json | Self::Api => false,
+        }
+    }
+
+    pub(crate) fn print(&self, table: Table<'_>, rows: &[Row]) -> anyhow::Result<()> {
+        match self {
+            Self::Table | Self::Api => {
+                let heads: Vec<&str> = table.shown.iter().map(|name| table.head(name)).collect();
+                let cells = |row: &Row| table.shown.iter().map(|name| row.cell(name)).collect();
+                let rows: Vec<Vec<String>> = rows.iter().map(cells).collect();
+                output::table(&heads, &rows)
+            }
+            Self::Json => {
+                rows.iter().try_for_each(|row| output::raw_line(row.fields.to_json_text()))
+            }
+            Self::Lines(template) => {
+                let texts: Vec<String> =
+                    rows.iter().map(|row| made(template, &row.fields)).collect::<Result<_, _>>()?;
+                texts.iter().try_for_each(output::raw_line)
+            }
+            Self::Columns(template) => {
+                let head = template.heads(&table.all_heads()).map_err(anyhow::Error::msg)?;
+                let rows = rows.iter().map(|row| made(template, &row.fields));
+                let lines: Vec<String> =
+                    std::iter::once(Ok(head)).chain(rows).collect::<Result<_, _>>()?;
+                output::columns(&lines)
+            }
+        }
+    }
+}
+
+fn made(template: &Template, value: &Value) -> anyhow::Result<String> {
+    template.render(value).map_err(anyhow::Error::msg)
+}
+
+impl Ids {
+    /// As [`Listing::print`].
+    pub(crate) fn print<'a, M: Message + Name + 'a>(
+        &self,
+        table: Table<'_>,
+        rows: &[Row],
+        messages: impl IntoIterator<Item = &'a M>,
+    ) -> anyhow::Result<()> {
+        match (self.quiet, &self.listing.format) {
+            (true, Format::Table) => rows.iter().try_for_each(|row| output::line(&row.id)),
+            _ => self.listing.print(table, rows, messages),
+        }
+    }
+}
+
+/// `a=1,b=2`
+pub(crate) fn labels(labels: &BTreeMap<String, String>) -> String {
+    let words: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    words.join(",")
+}
+
+/// For `.Label "NAME"`.
+pub(crate) fn label(labels: &BTreeMap<String, String>) -> Method {
+    let labels = labels.clone();
+    Method(Arc::new(move |name| labels.get(name).cloned().unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::template::object;
+
+    const TABLE: Table<'_> =
+        Table { heads: &[("ID", "CONTAINER ID"), ("Names", "NAMES")], shown: &["ID", "Names"] };
+
+    #[test]
+    fn each_form_is_known() {
+        assert!(matches!(Format::parse("json"), Ok(Format::Json)));
+        assert!(matches!(Format::parse("table"), Ok(Format::Table)));
+        assert!(matches!(Format::parse("table {{.ID}}\\t{{.Names}}"), Ok(Format::Columns(_))));
+        assert!(matches!(Format::parse("{{.ID}}"), Ok(Format::Lines(_))));
+        assert!(Format::parse("{{.ID}").unwrap_err().contains("1:6"));
+    }
+
+    #[test]
+    fn rows_and_heads_are_made_by_one_template() {
+        let Ok(Format::Columns(template)) =
+            Format::parse("table {{.Names}}\\t{{.Label \"a.the-team\"}}")
+        else {
+            panic!("it has columns");
+        };
+        let labels = BTreeMap::from([("a.the-team".to_owned(), "red".to_owned())]);
+        let row = Row::new("1", object! { "Names": "web", "Label": label(&labels), "ID": "1" });
+        assert_eq!(template.heads(&TABLE.all_heads()).unwrap(), "NAMES\tthe team");
+        assert!(
+            Format::Columns(template.clone()).has_field("Names") && !Format::Json.has_field("ID")
+        );
+        assert_eq!(made(&template, &row.fields).unwrap(), "web\tred");
+        assert_eq!(row.fields.to_json().to_string(), r#"{"ID":"1","Names":"web"}"#);
+    }
+}

@@ -1,0 +1,50 @@
+//! Names in the order that people expect: web2 before web10, as in Docker's lists.
+
+/// A part of a name. Numbers come before letters, and shorter ones before longer ones.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Piece {
+    Number {
+        /// Of the digits.
+        length: usize,
+        /// Without zeros before them.
+        digits: String,
+        zeros: usize,
+    },
+    Letter(char),
+}
+
+/// What to sort a name by.
+pub(crate) fn natural(name: &str) -> Vec<Piece> {
+    let mut pieces = Vec::new();
+    let mut rest = name;
+    while let Some(letter) = rest.chars().next() {
+        let after = rest.trim_start_matches(|letter: char| letter.is_ascii_digit());
+        let number = &rest[..rest.len() - after.len()];
+        if number.is_empty() {
+            pieces.push(Piece::Letter(letter));
+            rest = &rest[letter.len_utf8()..];
+        } else {
+            let digits = number.trim_start_matches('0').to_owned();
+            let (length, zeros) = (digits.len(), number.len() - digits.len());
+            pieces.push(Piece::Number { length, digits, zeros });
+            rest = after;
+        }
+    }
+    pieces
+}
+
+#[cfg(test)]
+mod tests {
+    use super::natural;
+
+    #[test]
+    fn numbers_in_names_count_as_numbers() {
+        let mut names =
+            ["web10", "web2", "web", "web2a", "web02", "db", "über", "web_1", "10", "9"];
+        names.sort_by_cached_key(|name| natural(name));
+        assert_eq!(
+            names,
+            ["9", "10", "db", "web", "web2", "web2a", "web02", "web10", "web_1", "über"]
+        );
+    }
+}

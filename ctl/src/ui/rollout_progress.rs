@@ -1,0 +1,259 @@
+//! Waits for services, and shows how they get on: live on a terminal; elsewhere with one line for
+//! each service that is as asked for. What has come of a change, the managers say; an agent that is stopped,
+//! crashes or is upgraded meanwhile is asked again.
+
+mod failure_logs;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::bail;
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use shoal_proto::Timestamp;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::v1::watch_event::Event;
+use shoal_proto::v1::{
+    AwaitedService, RolloutState, RolloutStatus, Service, ServiceProgress, UpdateState,
+    WatchRequest, WatchRolloutRequest,
+};
+use tokio::time::Instant;
+use tokio_stream::StreamExt;
+use tonic::{Code, Status, Streaming};
+
+use crate::client::Client;
+use crate::stream_resume::{RETRY, ask_again, is_over};
+use crate::ui::{output, port_conflicts};
+
+/// What stands in the way for longer is told while it does.
+const OBSTACLES: Duration = Duration::from_secs(5);
+/// Ctrl-C, in a shell's numbers.
+const INTERRUPTED: u8 = 130;
+
+/// How to wait.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Patience {
+    /// Give up after this. None: never.
+    pub(crate) timeout: Option<Duration>,
+    /// All must be as asked for this long: a program that ends right after its start is not up.
+    pub(crate) monitor: Duration,
+    /// Without a word on the way.
+    pub(crate) quiet: bool,
+}
+
+/// A service to wait for, as a change has left it. `since`: when that was.
+pub(crate) fn awaited(service: &Service, since: Option<Timestamp>) -> AwaitedService {
+    let update = service.update.as_ref().map_or(UpdateState::None, |update| update.state());
+    AwaitedService {
+        id: service.id.clone(),
+        name: service.spec.clone().unwrap_or_default().name,
+        spec_version: service.spec_version,
+        job_iteration: service.job.as_ref().map_or(0, |job| job.iteration),
+        since,
+        paused: matches!(update, UpdateState::Paused | UpdateState::RollbackPaused),
+    }
+}
+
+/// Waits until the services are as asked for, or are known not to come to be.
+pub(crate) async fn follow(
+    client: &mut Client,
+    services: Vec<AwaitedService>,
+    patience: Patience,
+) -> anyhow::Result<ExitCode> {
+    let monitor = Some(proto_duration(patience.monitor));
+    let mut reports = Reports { request: WatchRolloutRequest { services, monitor }, open: None };
+    let mut display = if patience.quiet { Display::None } else { Display::new() };
+    let deadline =
+        tokio::time::sleep(patience.timeout.unwrap_or(Duration::from_secs(u32::MAX.into())));
+    tokio::pin!(deadline);
+    let interrupt = tokio::signal::ctrl_c();
+    tokio::pin!(interrupt);
+    let mut last = RolloutStatus::default();
+    let mut obstacles = tokio::time::interval_at(Instant::now() + OBSTACLES, OBSTACLES);
+    let (mut told, mut before) = (BTreeSet::new(), Vec::new());
+    loop {
+        tokio::select! {
+            _ = obstacles.tick() => {
+                let stays = last.reasons.iter().filter(|reason| before.contains(*reason));
+                let news = stays.filter(|reason| told.insert((*reason).clone()));
+                news.for_each(|reason| display.tell(&brief(reason)));
+                before.clone_from(&last.reasons);
+                continue;
+            }
+            report = reports.next(client) => last = report?,
+            () = &mut deadline, if patience.timeout.is_some() => {
+                display.end();
+                failure_logs::tell(client, &reports.request.services, &last.services).await;
+                return failed("not all is as asked for in time", &last.reasons);
+            }
+            _ = &mut interrupt => {
+                display.end();
+                return Ok(interrupted());
+            }
+        }
+        display.show(&last.services);
+        match last.state() {
+            RolloutState::UnderWay => {}
+            RolloutState::Done => {
+                display.end();
+                if !patience.quiet {
+                    let names = reports.request.services.iter().map(|one| one.name.as_str());
+                    port_conflicts::tell(client, names).await;
+                }
+                return Ok(ExitCode::SUCCESS);
+            }
+            RolloutState::Failed => {
+                display.end();
+                failure_logs::tell(client, &reports.request.services, &last.services).await;
+                return failed("not all is as asked for", &last.reasons);
+            }
+        }
+    }
+}
+
+fn failed(what: &str, reasons: &[String]) -> anyhow::Result<ExitCode> {
+    let reasons = reasons.iter().map(|reason| format!("\n  {}", output::harmless(brief(reason))));
+    bail!("{what}{}", reasons.collect::<String>())
+}
+
+/// Who it is about, and what is wrong in one line.
+fn brief(reason: &str) -> String {
+    const WIDTH: usize = 300;
+    match reason.split_once(": ").filter(|_| reason.contains('\n')) {
+        Some((who, words)) => format!("{who}: {}", output::brief(words, WIDTH)),
+        None => reason.to_owned(),
+    }
+}
+
+fn interrupted() -> ExitCode {
+    output::note("no longer waiting; the cluster goes on");
+    ExitCode::from(INTERRUPTED)
+}
+
+/// What the managers say of the services, one report after the other, whichever agent they come from.
+struct Reports {
+    request: WatchRolloutRequest,
+    open: Option<Streaming<RolloutStatus>>,
+}
+
+impl Reports {
+    async fn next(&mut self, client: &mut Client) -> Result<RolloutStatus, Status> {
+        loop {
+            let reports = match &mut self.open {
+                Some(reports) => reports,
+                closed => {
+                    let ask = async || client.control.watch_rollout(self.request.clone()).await;
+                    closed.insert(ask_again(ask).await?.into_inner())
+                }
+            };
+            match reports.message().await {
+                Ok(Some(report)) => return Ok(report),
+                Err(status) if !is_over(&status) => return Err(status),
+                Ok(None) | Err(_) => self.open = None,
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+/// Waits until nothing is left of a stack, or of a service, that is being removed.
+pub(crate) async fn until_gone(
+    client: &mut Client,
+    leaving: WatchRequest,
+) -> anyhow::Result<ExitCode> {
+    tokio::select! {
+        gone = is_gone(client, &leaving) => gone.map(|()| ExitCode::SUCCESS),
+        _ = tokio::signal::ctrl_c() => Ok(interrupted()),
+    }
+}
+
+async fn is_gone(client: &mut Client, leaving: &WatchRequest) -> anyhow::Result<()> {
+    let kind = if leaving.service.is_empty() { "stack" } else { "service" };
+    loop {
+        let mut events = match ask_again(async || client.control.watch(leaving.clone()).await).await
+        {
+            Ok(events) => events.into_inner(),
+            Err(status) if status.code() == Code::NotFound => return Ok(()),
+            Err(status) => return Err(status.into()),
+        };
+        while let Some(event) = events.next().await {
+            match event {
+                Ok(event) => match event.event {
+                    Some(Event::Removed(removed)) if removed.kind == kind => return Ok(()),
+                    // Another of its name: somebody has deployed it again.
+                    Some(Event::Stack(stack)) if !stack.removing => return Ok(()),
+                    Some(Event::Service(service)) if kind == "service" && !service.removing => {
+                        return Ok(());
+                    }
+                    _ => {}
+                },
+                Err(status) if is_over(&status) => break,
+                Err(status) => return Err(status.into()),
+            }
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+enum Display {
+    Live { all: MultiProgress, bars: BTreeMap<String, ProgressBar> },
+    Lines { last: BTreeMap<String, String> },
+    None,
+}
+
+impl Display {
+    fn new() -> Self {
+        if output::on_terminal() {
+            return Self::Live { all: MultiProgress::new(), bars: BTreeMap::new() };
+        }
+        Self::Lines { last: BTreeMap::new() }
+    }
+
+    fn show(&mut self, services: &[ServiceProgress]) {
+        for service in services {
+            let (name, up, wanted) = (&service.name, service.up, service.wanted);
+            match self {
+                Self::Live { all, bars } => {
+                    let bar = bars.entry(name.clone()).or_insert_with(|| {
+                        let bar = all.add(ProgressBar::new(wanted));
+                        let style =
+                            ProgressStyle::with_template("{prefix:<24} {pos}/{len} {bar:20} {msg}");
+                        bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+                        bar.set_prefix(output::harmless(name));
+                        bar
+                    });
+                    bar.set_length(wanted);
+                    bar.set_position(up);
+                    bar.set_message(output::harmless(&service.doing));
+                }
+                Self::Lines { last } => {
+                    let line = format!("{name}: {up}/{wanted} {}", service.state());
+                    // One that stays as it is is told of once.
+                    let news = last.insert(name.clone(), line.clone()).as_ref() != Some(&line);
+                    if news && up == wanted {
+                        output::note(line);
+                    }
+                }
+                Self::None => {}
+            }
+        }
+    }
+
+    /// Says what is waited for.
+    fn tell(&self, reason: &str) {
+        let line = format!("waiting: {reason}");
+        match self {
+            // Above the bars.
+            Self::Live { all, .. } => drop(all.println(output::harmless(line))),
+            Self::Lines { .. } => output::note(line),
+            Self::None => {}
+        }
+    }
+
+    /// Leaves the last state on the screen.
+    fn end(&mut self) {
+        if let Self::Live { bars, .. } = self {
+            bars.values().for_each(ProgressBar::abandon);
+        }
+    }
+}
