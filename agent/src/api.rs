@@ -1,22 +1,15 @@
 //! What a node offers on its socket besides the control API.
 
-mod builds;
-mod containers;
-mod control;
-mod elsewhere;
-mod images;
-mod lock;
-mod reach;
-mod size;
-mod visitors;
-mod volumes;
+mod auth;
+mod grpc;
+mod route;
 
-pub(crate) use builds::BuildsApi;
-pub(crate) use containers::ContainersApi;
-pub(crate) use control::Control;
-pub(crate) use elsewhere::Elsewhere;
-pub(crate) use images::ImagesApi;
-pub(crate) use lock::{Attempt, LockApi};
-pub(crate) use reach::{Reach, way_to};
-pub(crate) use visitors::{Visitors, caller};
-pub(crate) use volumes::VolumesApi;
+pub(crate) use auth::{Visitors, caller};
+pub(crate) use grpc::builds::BuildsApi;
+pub(crate) use grpc::containers::ContainersApi;
+pub(crate) use grpc::images::ImagesApi;
+pub(crate) use grpc::unlock::{Attempt, LockApi};
+pub(crate) use grpc::volumes::VolumesApi;
+pub(crate) use route::container_router::{Reach, way_to};
+pub(crate) use route::control::Control;
+pub(crate) use route::node_proxy::Elsewhere;

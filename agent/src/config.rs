@@ -1,6 +1,8 @@
 //! What an agent is told: flags, and a file for what the flags leave open.
 
-mod hosts;
+pub(crate) mod generic_resources;
+pub(crate) mod hide_secret_args;
+mod hosts_toml;
 mod registries;
 
 use std::collections::BTreeMap;
@@ -16,8 +18,6 @@ use shoal_manager::keys::UnlockKey;
 use shoal_network::FirewallKind;
 use shoal_proto::units::duration;
 use shoal_proto::v1::GenericResource;
-
-use crate::generic;
 
 /// Read when it is there and no other file is named.
 const DEFAULT_FILE: &str = "/etc/shoal/agent.toml";
@@ -266,7 +266,7 @@ impl Arguments {
             group: self.group.or(file.group),
             userns_remap: self.userns_remap.or(file.userns_remap),
             firewall: firewall(self.firewall, file.firewall)?,
-            generic_resources: generic::parse(&generic_resources)?,
+            generic_resources: generic_resources::parse(&generic_resources)?,
             labels: labels.iter().map(|label| label_of(label)).collect::<anyhow::Result<_>>()?,
             registry: self.registry.or(file.registry),
             registry_cert: registry_cert(

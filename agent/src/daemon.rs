@@ -1,5 +1,7 @@
 //! The agent from start to stop: wiring.
 
+pub(crate) mod shutdown;
+
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -21,21 +23,24 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{
     Attempt, BuildsApi, ContainersApi, Control, ImagesApi, LockApi, Reach, Visitors, VolumesApi,
 };
-use crate::build::Commands;
+use crate::cluster::managers::Managers;
+use crate::cluster::membership::{self, Found, Keeper, Membership, NodeFolder};
+use crate::cluster::role::{OwnRole, Setup};
 use crate::config::Config;
-use crate::container::Users;
-use crate::identity::Identity;
-use crate::managers::Managers;
-use crate::membership::{self, Found, Keeper, Membership, NodeFolder};
-use crate::node::{
+use crate::distribution::image_p2p;
+use crate::distribution::registry::Registry;
+use crate::server::registry::{self, Port};
+use crate::engine::build::Commands;
+use crate::engine::container::Users;
+use crate::engine::node::{
     Checks, Fabric, Hosts, Lease, Node, Payloads, Ports, Records, Reports, Shared, StatusStore,
     Volumes, WrittenFolders, disk,
 };
-use crate::registry::{self, Port, Registry};
-use crate::role::{OwnRole, Setup};
-use crate::single::Singles;
-use crate::task::{Restarts, Tasks, collect_garbage};
-use crate::{format, host, lock, private, serve, session, share, shutdown, systemd};
+use crate::engine::standalone::Singles;
+use crate::engine::task::{Restarts, Tasks, collect_garbage};
+use crate::host::identity::Identity;
+use crate::host::{data_version, dir_lock, private_dirs, systemd};
+use crate::{host, server, session};
 
 /// Where this node has images of the cluster's registry from.
 const REGISTRY: &str = "registry.sock";
@@ -47,15 +52,15 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     host::make_room();
     // Fails only when another part of the program has set one, which is as good.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let _data = lock::take(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
-    let _run = lock::take(&config.run_dir, 0o755, "--run-dir")?;
-    format::check(&config.data_dir)?;
-    format::keep(&config.data_dir)?;
+    let _data = dir_lock::take(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
+    let _run = dir_lock::take(&config.run_dir, 0o755, "--run-dir")?;
+    data_version::check(&config.data_dir)?;
+    data_version::keep(&config.data_dir)?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
 
     membership::check(&config)?;
-    let listener = serve::listen(&config).await?;
+    let listener = server::listen(&config).await?;
     let listen = listener.local_addr()?;
     let address = advertise(&config, listen);
     let identity = membership::establish(&config, &address).await?;
@@ -72,8 +77,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
 
     let stop = CancellationToken::new();
     // From here on tasks may want images of it.
-    let own_registry = serve::bind_socket(&config.run_dir.join(REGISTRY), Some("root"))?;
-    let socket = serve::bind_socket(&config.run_dir.join("shoal.sock"), config.group.as_deref())?;
+    let own_registry = server::bind_socket(&config.run_dir.join(REGISTRY), Some("root"))?;
+    let socket = server::bind_socket(&config.run_dir.join("shoal.sock"), config.group.as_deref())?;
     let singles =
         Singles::open(node.clone(), role.clone()).context("can't read the containers' records")?;
     let (attempts, mut attempted) = mpsc::channel(1);
@@ -91,9 +96,9 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         credentials.clone(),
     );
     let registry = Registry::new(node.clone(), role.clone(), managers.clone(), credentials.clone());
-    node.images.set_peers(share::Neighbours::new(&node.uplink, credentials.clone()));
-    let giver = share::Giver::new(node.images.clone(), credentials.clone());
-    let apis = serve::Apis {
+    node.images.set_peers(image_p2p::Neighbours::new(&node.uplink, credentials.clone()));
+    let giver = image_p2p::Giver::new(node.images.clone(), credentials.clone());
+    let apis = server::Apis {
         builds,
         images,
         containers: Reach::new(
@@ -124,9 +129,9 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let tasks = Arc::new(tokio::sync::Mutex::new(tasks));
     singles.resume().await;
     // Who has asked meanwhile has waited: what is made now would have been taken for an earlier agent's.
-    let people = serve::people(socket, apis, stop.clone());
+    let people = server::people(socket, apis, stop.clone());
     let nodes =
-        serve::nodes(listener, role.clone(), visitors, registry, giver, credentials, stop.clone());
+        server::nodes(listener, role.clone(), visitors, registry, giver, credentials, stop.clone());
     let (mut people, mut nodes) = (tokio::spawn(people), tokio::spawn(nodes));
     node.network.settled();
     systemd::tell_ready();
@@ -288,8 +293,8 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
         return Ok(());
     }
     check_root()?;
-    let _data = lock::take(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
-    let _run = lock::take(&config.run_dir, 0o755, "--run-dir")?;
+    let _data = dir_lock::take(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
+    let _run = dir_lock::take(&config.run_dir, 0o755, "--run-dir")?;
     let (runtime, network) = open_host(config).await?;
     let containers = runtime.list()?;
     // One that can't be ended keeps no other running.
@@ -343,7 +348,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
 }
 
 async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyhow::Result<Node> {
-    private::close(config)?;
+    private_dirs::close(config)?;
     let (runtime, network) = open_host(config).await?;
     let registries = config.registry_config(config.run_dir.join(REGISTRY))?;
     let images = ImageStore::open(&config.data_dir.join("images"), registries).await?;
@@ -363,7 +368,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     let written = WrittenFolders::open(
         config.data_dir.join("agent/written.list"),
         config.run_dir.join(shoal_files::written::FILE),
-        serve::socket_group(config.group.as_deref())?,
+        server::socket_group(config.group.as_deref())?,
         ["images", "files", "logs", "containers"]
             .map(|name| config.data_dir.join(name))
             .into_iter()

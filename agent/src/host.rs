@@ -1,5 +1,13 @@
 //! What the host is, read from the kernel and /etc.
 
+pub(crate) mod data_version;
+pub(crate) mod dir_lock;
+pub(crate) mod dir_permissions;
+pub(crate) mod identity;
+pub(crate) mod logging;
+pub(crate) mod opaque_arc;
+pub(crate) mod private_dirs;
+pub(crate) mod systemd;
 pub(crate) mod user;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,38 +1,21 @@
 //! `agent`: the daemon on each node. It runs containers, and on managers the control plane.
 
 mod api;
-mod arguments;
-mod build;
+mod cluster;
 mod config;
-mod container;
 mod daemon;
-mod format;
-mod generic;
-mod handle;
+mod distribution;
+mod engine;
 mod host;
-mod identity;
-mod lock;
-mod log;
-mod managers;
-mod membership;
-mod node;
-mod private;
-mod registry;
-mod role;
-mod serve;
+mod server;
 mod session;
-mod share;
-mod shutdown;
-mod single;
-mod systemd;
-mod task;
-mod trust;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser};
 
-use config::Arguments;
+use config::{Arguments, hide_secret_args};
+use host::logging;
 
 fn main() -> ExitCode {
     // Shims and the proxy are copies of this program: nothing may come before this.
@@ -43,7 +26,7 @@ fn main() -> ExitCode {
     // Whoever has started it: a socket is made before its rights are set, and containers begin with this one, as with runc.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let arguments = Arguments::parse();
-    if let Some(error) = arguments::hide_secrets() {
+    if let Some(error) = hide_secret_args::hide_secrets() {
         let error = anyhow::Error::from(error).context(
             "the token or key can't be hidden from others on this host; give it as SHOAL_TOKEN or SHOAL_UNLOCK_KEY",
         );
@@ -73,7 +56,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     let ends_containers = arguments.end_containers;
     let config = arguments.resolve()?;
-    log::begin(&config.log)?;
+    logging::begin(&config.log)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let result = match ends_containers {
         true => runtime.block_on(daemon::end_containers(&config)),

@@ -1,8 +1,8 @@
 //! The agent's side of its session: the same for the manager in this process as for one on
 //! another host.
 
+mod assignment_queue;
 mod logs;
-mod orders;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
-use self::orders::{Followed, Orders};
-use crate::managers::Managers;
-use crate::membership::NodeFolder;
-use crate::node::Node;
-use crate::share;
-use crate::task::Tasks;
+use self::assignment_queue::{Followed, Orders};
+use crate::cluster::managers::Managers;
+use crate::cluster::membership::NodeFolder;
+use crate::distribution::image_p2p;
+use crate::engine::node::Node;
+use crate::engine::task::Tasks;
 
 /// A leader that is lost is noticed, and the next one found, well within the time that the next one
 /// gives its nodes.
@@ -206,7 +206,7 @@ async fn hold(
     let mut heartbeat = tokio::time::interval(HEARTBEAT);
     heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut number = 0;
-    let mut images = share::Report::new(&node.images);
+    let mut images = image_p2p::Report::new(&node.images);
     node.lease.begin();
     let mut heard = Instant::now();
     let (follower, mut followed) = watch::channel(0);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use shoal_image::{ClientCertificate, HostConfig, MirrorError, PublicKey, RegistryConfig, Scope};
 
-use super::{Config, Registry, hosts};
+use super::{Config, Registry, hosts_toml};
 
 impl Config {
     /// `socket`: where this node has images of the cluster's own registry from.
@@ -13,7 +13,7 @@ impl Config {
     /// # Errors
     /// Settings that make no sense, and keys that can't be read.
     pub(crate) fn registry_config(&self, socket: PathBuf) -> anyhow::Result<RegistryConfig> {
-        let mut hosts = hosts::read(&self.certs_dir)?;
+        let mut hosts = hosts_toml::read(&self.certs_dir)?;
         for (name, registry) in &self.registries {
             let host = host(registry).with_context(|| format!("registries.{name:?}"))?;
             hosts.insert(name.clone(), host);

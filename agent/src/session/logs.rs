@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::node::Node;
+use crate::engine::node::Node;
 
 /// Entries in one message.
 const BATCH: usize = 200;

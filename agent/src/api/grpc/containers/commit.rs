@@ -1,0 +1,124 @@
+//! Images of containers.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use shoal_image::{CommitOptions, ImageError, Reference};
+use shoal_proto::v1::CommitContainerRequest;
+use shoal_runtime::{Runtime, mount_points};
+use tonic::Status;
+
+use super::{Target, runtime_error};
+use crate::engine::node::Node;
+use crate::engine::{container, task};
+use crate::server::Caller;
+
+/// One for each task that is being committed: the end of one commit would let it go on during another.
+#[derive(Debug, Default)]
+pub(super) struct Locks(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>);
+
+impl Locks {
+    pub(super) fn of(&self, task: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, lock| lock.strong_count() > 0);
+        let lock = all.get(task).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(task.to_owned(), Arc::downgrade(&lock));
+        lock
+    }
+}
+
+/// Makes an image of what is in a container now, as long as somebody waits for it. Returns its id.
+pub(super) async fn commit(
+    node: &Node,
+    target: &Target,
+    request: CommitContainerRequest,
+    caller: &Caller,
+) -> Result<String, Status> {
+    let reference = match request.reference.as_str() {
+        "" => None,
+        name => {
+            Some(Reference::from_str(name).map_err(|e| Status::invalid_argument(e.to_string()))?)
+        }
+    };
+    let (image, spec, ports) = match target {
+        Target::Single(single) => {
+            let record = single.record();
+            let config = record.config.unwrap_or_default();
+            (record.image_config, config.spec.unwrap_or_default(), config.ports)
+        }
+        Target::Task(task) => {
+            let of = node.images.snapshot(&task.id).await.map_err(|error| refused(&error))?;
+            let image = of.and_then(|(_, image)| image);
+            let details = match &image {
+                Some(image) => node.images.details(image.id.as_str()).await,
+                None => Ok(None),
+            };
+            let config = details.map_err(|error| refused(&error))?.map(|details| details.config);
+            let spec = task::described(node, task).map_err(Status::unknown)?;
+            (config.unwrap_or_default(), spec, Vec::new())
+        }
+    };
+    let config = container::committed(&image, &spec, &ports).map_err(|error| {
+        Status::unknown(format!("the container's image configuration: {error}"))
+    })?;
+    let (rootfs, _) = super::files::snapshot(node, target.id()).await?;
+    let given = mount_points(&rootfs).map_err(|error| Status::unknown(error.to_string()))?;
+    let options = CommitOptions {
+        config,
+        reference,
+        changes: request.changes,
+        author: request.author,
+        comment: request.comment,
+        created_by: spec.args.join(" "),
+        left_out: given.into_iter().map(str::to_owned).collect(),
+    };
+    let id = target.id();
+    let is_up = container::may_run(node, id).await;
+    let halted = match is_up && !request.running && !node.runtime.is_paused(id) {
+        true => Some(Halted::new(&node.runtime, id).await?),
+        false => None,
+    };
+    let committed = tokio::select! {
+        committed = node.images.commit(id, options) => committed,
+        () = caller.gone() => return Err(Status::cancelled("nobody waits for the image any more")),
+    };
+    drop(halted);
+    let image = committed.map_err(|error| refused(&error))?;
+    // The container may be removed next: a power cut would then cost both.
+    node.images.settle().await.map_err(|error| refused(&error))?;
+    Ok(image.id.to_string())
+}
+
+fn refused(error: &ImageError) -> Status {
+    match error {
+        ImageError::NewName(_) | ImageError::Instruction(_) => {
+            Status::invalid_argument(error.to_string())
+        }
+        ImageError::NoSnapshot(_) => Status::failed_precondition("the container's files are gone"),
+        _ => Status::unknown(error.to_string()),
+    }
+}
+
+/// A container whose processes stand still while its files are read.
+struct Halted {
+    runtime: Runtime,
+    id: String,
+}
+
+impl Halted {
+    async fn new(runtime: &Runtime, id: &str) -> Result<Self, Status> {
+        let halted = Self { runtime: runtime.clone(), id: id.to_owned() };
+        let (runtime, id) = (runtime.clone(), id.to_owned());
+        let paused = container::blocking(move || runtime.pause(&id, true)).await;
+        paused.map(|()| halted).map_err(|error| runtime_error(&error))
+    }
+}
+
+impl Drop for Halted {
+    fn drop(&mut self) {
+        if let Err(error) = self.runtime.pause(&self.id, false) {
+            tracing::warn!(container.id = self.id, %error, "it stays paused after its commit");
+        }
+    }
+}

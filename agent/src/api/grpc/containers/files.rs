@@ -1,0 +1,310 @@
+//! Files in and out of containers.
+
+use std::fs::File;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use shoal_image::Image;
+use shoal_proto::v1::copy_from_container_response::Part as FromPart;
+use shoal_proto::v1::copy_to_container_request::Part as ToPart;
+use shoal_proto::v1::{
+    CopyFromContainerRequest, CopyFromContainerResponse, CopyToContainerRequest, PathInfo, TarChunk,
+};
+use shoal_runtime::{Archive, ArchiveError, ArchiveProcess, ContainerState, Rootfs};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio_stream::StreamExt;
+use tonic::{Code, Status, Streaming};
+
+use super::{ContainersApi, Events, Target, runtime_error};
+use crate::engine::node::Node;
+use crate::engine::{container, task};
+use crate::server::Caller;
+
+const CHUNK: usize = 64 << 10;
+/// A tar archive's header.
+const BLOCK: usize = 512;
+/// Bytes before the first entry at the most: its attributes have 1 MiB.
+const MOST_HEADERS: usize = 2 << 20;
+
+pub(super) async fn snapshot(node: &Node, id: &str) -> Result<(Rootfs, Option<Image>), Status> {
+    let snapshot = node.images.snapshot(id).await;
+    let snapshot = snapshot.map_err(|error| Status::unknown(error.to_string()))?;
+    let (snapshot, image) =
+        snapshot.ok_or_else(|| Status::failed_precondition("the container's files are gone"))?;
+    Ok((container::rootfs(snapshot), image))
+}
+
+/// Volumes of a container that does not run, mounted for a copy until this is dropped.
+struct Lent {
+    node: Node,
+    holder: String,
+}
+
+impl Lent {
+    fn new(node: &Node) -> Self {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+        Self { node: node.clone(), holder: format!("copy-{number}") }
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        let (node, holder) = (self.node.clone(), std::mem::take(&mut self.holder));
+        tokio::task::spawn_blocking(move || node.volumes.release(&holder));
+    }
+}
+
+async fn start(
+    node: &Node,
+    target: &Target,
+    archive: &Archive,
+) -> Result<(ArchiveProcess, Option<Lent>), Status> {
+    let (rootfs, image) = snapshot(node, target.id()).await?;
+    let described = || match target {
+        // It has nothing of what is mounted.
+        _ if *archive == Archive::Export => Ok(Default::default()),
+        Target::Single(single) => {
+            let record = single.record();
+            let image = serde_json::from_str(&record.image_config);
+            let spec = record.config.unwrap_or_default().spec.unwrap_or_default();
+            Ok((spec, image.map_err(|error| format!("its image's configuration: {error}"))?))
+        }
+        Target::Task(task) => {
+            let image = image.as_ref().map(|image| image.config.clone()).unwrap_or_default();
+            Ok::<_, String>((task::described(node, task)?, image))
+        }
+    };
+    let (spec, _) = described().map_err(Status::unknown)?;
+    let origins = container::origins(node, target.id(), &spec);
+    let mut lent = None;
+    loop {
+        let state = container::state(node, target.id()).await;
+        if !matches!(state, Ok(ContainerState::Running { .. })) {
+            let (spec, image) = described().map_err(Status::unknown)?;
+            for mount in &spec.mounts {
+                let Some(name) = container::volume(&node.volumes, target.id(), mount) else {
+                    continue;
+                };
+                let checked = node.volumes.check_unchanged(&name, mount);
+                checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
+            }
+            let own = rootfs.clone();
+            let holder = &lent.insert(Lent::new(node)).holder;
+            let ids = (target.id(), holder.as_str());
+            let provided = container::provide_volumes(node, ids, &spec, &image, own, false).await;
+            provided.map_err(Status::unknown)?;
+        }
+        let (own, has_volumes, mut has_ended) = (rootfs.clone(), lent.is_some(), false);
+        let stopped = || {
+            // Just now, and with it went the volumes that a server has: a copy would go to the folder beneath.
+            if !has_volumes {
+                has_ended = true;
+                return Err("it has ended".to_owned());
+            }
+            let (spec, image) = described()?;
+            container::stopped_files(node, target.id(), &spec, &image, own)
+        };
+        let started = node.runtime.archive(target.id(), &rootfs, stopped, archive, &origins).await;
+        if !has_ended {
+            return Ok((started.map_err(|error| runtime_error(&error))?, lent));
+        }
+    }
+}
+
+pub(super) async fn diff(node: &Node, id: &str, caller: Caller) -> Result<Vec<String>, Status> {
+    let (rootfs, _) = snapshot(node, id).await?;
+    let diff = move || shoal_runtime::diff(&rootfs, &|| !caller.is_gone());
+    let found = tokio::task::spawn_blocking(diff).await;
+    let found = found.map_err(|error| Status::internal(error.to_string()))?;
+    let found = found.map_err(|error| Status::unknown(error.to_string()))?;
+    check_whole(node, id)?;
+    Ok(found.into_iter().map(|(letter, path)| format!("{letter} {}", path.display())).collect())
+}
+
+/// After its files have been gone through: what is taken away meanwhile is passed by. Its layer goes before its volumes.
+fn check_whole(node: &Node, id: &str) -> Result<(), Status> {
+    match node.images.has_snapshot(id) {
+        true => Ok(()),
+        false => Err(Status::aborted("the container was removed meanwhile: files may be missing")),
+    }
+}
+
+async fn end(process: ArchiveProcess) -> Result<(), Status> {
+    process.end().await.map_err(|error| {
+        let message = error.to_string();
+        match error {
+            ArchiveError::Missing(_) | ArchiveError::MissingFolder(_) => Status::not_found(message),
+            ArchiveError::NotAFolder(_) | ArchiveError::Folder(_) | ArchiveError::Archive(_) => {
+                Status::invalid_argument(message)
+            }
+            ArchiveError::Overtaken => Status::aborted(message),
+            ArchiveError::File { .. } | ArchiveError::Unreachable(_) | ArchiveError::Ended(_) => {
+                Status::unknown(message)
+            }
+        }
+    })
+}
+
+pub(super) async fn export(node: &Node, target: &Target) -> Result<Events<TarChunk>, Status> {
+    let (mut process, lent) = start(node, target, &Archive::Export).await?;
+    drop(process.input());
+    let stdout = process.output();
+    let (node, id) = (node.clone(), target.id().to_owned());
+    Ok(Box::pin(async_stream::stream! {
+        if let Some(mut stdout) = stdout {
+            let mut buffer = vec![0; CHUNK];
+            while let Ok(count @ 1..) = stdout.read(&mut buffer).await {
+                yield Ok(TarChunk { data: buffer[..count].to_vec() });
+            }
+        }
+        if let Err(status) = end(process).await.and_then(|()| check_whole(&node, &id)) {
+            yield Err(status);
+        }
+        drop(lent);
+    }))
+}
+
+/// Answers once the first entry is there, so that a path that is missing is an error of the call.
+pub(super) async fn copy_from(
+    node: &Node,
+    target: &Target,
+    request: &CopyFromContainerRequest,
+    caller: &Caller,
+) -> Result<Events<CopyFromContainerResponse>, Status> {
+    let archive = Archive::Pack { path: request.path.clone().into(), follow: request.follow_link };
+    let (mut process, lent) = start(node, target, &archive).await?;
+    drop(process.input());
+    let Some(mut stdout) = process.output() else {
+        return Err(Status::internal("no pipe from the process"));
+    };
+    let first = tokio::select! {
+        first = first_headers(&mut stdout) => first,
+        () = caller.gone() => return Err(Status::cancelled("nobody waits for the copy")),
+    };
+    let Ok(first) = first else {
+        end(process).await?;
+        return Err(Status::unknown("the archive is empty"));
+    };
+    let info = info(&first[first.len() - BLOCK..], &request.path);
+    let (node, id) = (node.clone(), target.id().to_owned());
+    let wrap = |part| Ok(CopyFromContainerResponse { part: Some(part) });
+    Ok(Box::pin(async_stream::stream! {
+        yield wrap(FromPart::Info(info));
+        yield wrap(FromPart::Data(first));
+        let mut buffer = vec![0; CHUNK];
+        while let Ok(count @ 1..) = stdout.read(&mut buffer).await {
+            yield wrap(FromPart::Data(buffer[..count].to_vec()));
+        }
+        if let Err(status) = end(process).await.and_then(|()| check_whole(&node, &id)) {
+            yield Err(status);
+        }
+        drop(lent);
+    }))
+}
+
+/// An archive up to its first entry's own header, before which long names and attributes have theirs (tar(5): the size is
+/// octal at 124, the type at 156).
+async fn first_headers(archive: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
+    let (mut read, mut length) = (Vec::new(), BLOCK);
+    while length <= MOST_HEADERS {
+        let had = read.len();
+        read.resize(length, 0);
+        archive.read_exact(&mut read[had..]).await?;
+        let header = &read[length - BLOCK..];
+        if !b"xLK".contains(&header[156]) {
+            return Ok(read);
+        }
+        length +=
+            usize::try_from(size(header)).unwrap_or(MOST_HEADERS).next_multiple_of(BLOCK) + BLOCK;
+    }
+    Err(std::io::ErrorKind::FileTooLarge.into())
+}
+
+fn field(header: &[u8], from: usize, length: usize) -> String {
+    String::from_utf8_lossy(&header[from..from + length]).trim_matches(['\0', ' ']).to_owned()
+}
+
+fn size(header: &[u8]) -> u64 {
+    u64::from_str_radix(&field(header, 124, 12), 8).unwrap_or(0)
+}
+
+fn info(header: &[u8], path: &str) -> PathInfo {
+    let contents = path.ends_with("/.");
+    PathInfo {
+        name: if contents {
+            ".".to_owned()
+        } else {
+            field(header, 0, 100).trim_end_matches('/').to_owned()
+        },
+        is_folder: contents || header[156] == b'5',
+        size: size(header),
+    }
+}
+
+pub(super) async fn copy_to(
+    api: &ContainersApi,
+    mut parts: Streaming<CopyToContainerRequest>,
+) -> Result<String, Status> {
+    let first = parts.next().await.transpose()?.and_then(|first| first.part);
+    let Some(ToPart::Header(header)) = first else {
+        return Err(Status::invalid_argument("a copy begins with its header"));
+    };
+    let target = api.target(&header.container)?;
+    let archive = Archive::Unpack {
+        path: header.path.into(),
+        keep_owners: header.keep_owners,
+        must_be_folder: header.must_be_folder,
+    };
+    let (mut process, _lent) = start(api.node(), &target, &archive).await?;
+    let input = process.input().ok_or_else(|| Status::internal("no pipe to the process"))?;
+    let input = input.into_owned_fd().map_err(|error| Status::internal(error.to_string()))?;
+    let handle = tokio::runtime::Handle::current();
+    let source = Parts { parts, handle, current: Bytes::new() };
+    let passed = tokio::task::spawn_blocking(move || pass_on(source, input.into()));
+    // A process that has ended early says why. One that a start or a removal has ended did so for want of more to come.
+    let ended = end(process).await;
+    if ended.as_ref().is_err_and(|status| status.code() == Code::Aborted) {
+        return ended.map(|()| String::new());
+    }
+    passed.await.map_err(|error| Status::internal(error.to_string()))??;
+    ended?;
+    Ok(target.id().to_owned())
+}
+
+/// The bytes that a client sends, for a thread that waits for them.
+struct Parts {
+    parts: Streaming<CopyToContainerRequest>,
+    handle: tokio::runtime::Handle,
+    current: Bytes,
+}
+
+impl io::Read for Parts {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() {
+            match self.handle.block_on(self.parts.next()).transpose().map_err(io::Error::other)? {
+                Some(CopyToContainerRequest { part: Some(ToPart::Data(data)) }) => {
+                    self.current = data.into();
+                }
+                Some(_) => {}
+                None => return Ok(0),
+            }
+        }
+        let count = buffer.len().min(self.current.len());
+        buffer[..count].copy_from_slice(&self.current.split_to(count));
+        Ok(count)
+    }
+}
+
+/// Hands an archive on without its compression.
+fn pass_on(source: impl io::Read, mut input: File) -> Result<(), Status> {
+    let mut plain = shoal_image::decompress(source)
+        .map_err(|error| Status::invalid_argument(format!("the archive: {error}")))?;
+    match io::copy(&mut plain, &mut input) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Status::invalid_argument(format!("the archive: {error}")))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,441 @@
+//! Containers as listings and `inspect` show them.
+
+use std::collections::BTreeMap;
+
+use oci_spec::image::ImageConfiguration;
+use shoal_image::Image;
+use shoal_proto::v1::{
+    ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord, ContainerSpec,
+    ContainerStateInfo, ContainerStatus, ContainerSummary, GetNetworkResponse, HeldAddress,
+    InspectContainerResponse, InterfaceSpec, MountType, Network, NetworkSpec, Task, TaskState,
+};
+
+use crate::api::grpc::disk_usage;
+use crate::engine::node::{Node, is_by_name};
+use crate::engine::standalone::{self, Attached, Single, Singles, shown_ports};
+use crate::engine::{container, task};
+use crate::server::Caller;
+
+/// The newest first. Of what tasks execute it has what their services say; see [`commands`].
+pub(super) fn list(singles: &Singles, all: bool) -> Vec<ContainerSummary> {
+    let own = singles.all().into_iter().map(|single| summary(singles.node(), &single.record()));
+    let tasks = task::all(singles.node()).into_iter();
+    let tasks = tasks.filter_map(|task| task_summary(singles.node(), &task));
+    let mut shown: Vec<ContainerSummary> = own.chain(tasks).collect();
+    shown.retain(|one| all || is_up(one));
+    shown.sort_by_key(|one| {
+        one.created_at.as_ref().map(|at| std::cmp::Reverse((at.seconds, at.nanos)))
+    });
+    shown
+}
+
+/// Tells of tasks' containers what they execute, with their images' part of it.
+pub(super) async fn commands(node: &Node, shown: &mut [ContainerSummary]) {
+    if shown.iter().all(|one| one.task_id.is_empty()) {
+        return;
+    }
+    let tasks = task::all(node).into_iter().map(|task| (task.id.clone(), task));
+    let tasks: BTreeMap<String, Task> = tasks.collect();
+    for one in shown {
+        if let Some(task) = tasks.get(&one.task_id) {
+            let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
+            let image = image_of(node, &task.id, &spec.image).await;
+            one.image_id = image.as_ref().map(|image| image.id.to_string()).unwrap_or_default();
+            one.command = task_command(&spec, image);
+        }
+    }
+}
+
+/// Single containers whose image has lost its name, perhaps to another one, are shown with its id, as by Docker.
+pub(super) fn outdated(node: &Node, shown: &mut [ContainerSummary]) {
+    for one in shown.iter_mut().filter(|one| one.task_id.is_empty()) {
+        let meant = node.images.id_of(&one.image).map(|id| id.to_string());
+        if meant.as_ref() != Some(&one.image_id) {
+            one.image.clone_from(&one.image_id);
+        }
+    }
+}
+
+/// As the service says where its image is not on the node any more.
+fn task_command(spec: &ContainerSpec, image: Option<Image>) -> Vec<String> {
+    let own = image.and_then(|image| image.config.config().clone()).unwrap_or_default();
+    container::command(spec, own.entrypoint().as_deref(), own.cmd().as_deref())
+}
+
+/// What the container was made of; of one that has ended, what has the image's name now.
+async fn image_of(node: &Node, task: &str, name: &str) -> Option<Image> {
+    let made_of = node.images.snapshot(task).await.ok().flatten();
+    match made_of.and_then(|(_, image)| image) {
+        Some(image) => Some(image),
+        None => node.images.resolve(name).await.ok().flatten(),
+    }
+}
+
+fn is_up(summary: &ContainerSummary) -> bool {
+    let status = summary.state.as_ref().map(ContainerStateInfo::status).unwrap_or_default();
+    use ContainerStatus::{Paused, Restarting, Running};
+    matches!(status, Running | Paused | Restarting)
+}
+
+fn summary(node: &Node, record: &ContainerRecord) -> ContainerSummary {
+    let config = record.config.clone().unwrap_or_default();
+    let networks = standalone::networks(&config);
+    let spec = config.spec.unwrap_or_default();
+    let image: ImageConfiguration = serde_json::from_str(&record.image_config).unwrap_or_default();
+    let networks = match (networks.is_empty(), spec.network_mode.as_str()) {
+        // It has none of its own.
+        (true, mode) if mode.starts_with("container:") => Vec::new(),
+        (true, mode) => vec![mode.to_owned()],
+        (false, _) => networks.into_iter().map(|network| network.network).collect(),
+    };
+    let own = image.config().clone().unwrap_or_default();
+    let of_image = own.labels().iter().flatten().filter(|(name, _)| !tells_owner(name));
+    let labels = of_image.chain(&spec.labels);
+    let labels = labels.map(|(name, value)| (name.clone(), value.clone())).collect();
+    ContainerSummary {
+        id: record.id.clone(),
+        name: config.name,
+        image: spec.image.clone(),
+        command: command(record),
+        created_at: record.created_at,
+        state: record.state.clone(),
+        ports: shown_ports(record),
+        labels,
+        image_id: record.image_id.clone(),
+        mounts: mounts(node, &record.id, &spec, &image),
+        networks,
+        ..ContainerSummary::default()
+    }
+}
+
+/// Whether scripts find a service's or a stack's containers by that label: no image is to pass for one.
+fn tells_owner(label: &str) -> bool {
+    let families = ["com.docker.swarm.", "com.docker.stack.", "com.docker.compose."];
+    families.iter().any(|family| label.starts_with(family))
+}
+
+/// As executed; before the first start what it will be.
+fn command(record: &ContainerRecord) -> Vec<String> {
+    if !record.args.is_empty() {
+        return record.args.clone();
+    }
+    let spec = record.config.clone().unwrap_or_default().spec.unwrap_or_default();
+    let image: serde_json::Value = serde_json::from_str(&record.image_config).unwrap_or_default();
+    let list = |name: &str| -> Vec<String> {
+        let values = image["config"][name].as_array().cloned().unwrap_or_default();
+        values.iter().filter_map(|value| value.as_str().map(str::to_owned)).collect()
+    };
+    let mut args = if spec.set_command { spec.command } else { list("Entrypoint") };
+    match (spec.set_args, spec.set_command) {
+        (true, _) => args.extend(spec.args),
+        (false, true) => {}
+        (false, false) => args.extend(list("Cmd")),
+    }
+    args
+}
+
+/// A task has a container to be seen from its start on; one that is to be removed, until it has ended:
+/// nothing of it is left then that the managers have not been told of. Of one that was rejected there was
+/// never a container that ran.
+fn is_shown(desired: TaskState, state: TaskState) -> bool {
+    let is_removed = desired == TaskState::Remove && state.is_terminal();
+    state >= TaskState::Starting && state != TaskState::Rejected && !is_removed
+}
+
+/// With the labels that Swarm and Compose put on containers, for those who look for them by these.
+fn labels(task: &Task, mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let stack = labels.get("com.docker.stack.namespace").cloned().unwrap_or_default();
+    let in_stack = task.service_name.strip_prefix(&stack).and_then(|rest| rest.strip_prefix('_'));
+    let own = [
+        ("com.docker.swarm.node.id", task.node_id.clone()),
+        ("com.docker.swarm.service.id", task.service_id.clone()),
+        ("com.docker.swarm.service.name", task.service_name.clone()),
+        ("com.docker.swarm.task", String::new()),
+        ("com.docker.swarm.task.id", task.id.clone()),
+        ("com.docker.swarm.task.name", task::name(task)),
+    ];
+    let service = in_stack.filter(|_| !stack.is_empty());
+    let service = service.map(|name| ("com.docker.compose.service", name.to_owned()));
+    let own = own.into_iter().chain(service);
+    labels.extend(own.map(|(name, value)| (name.to_owned(), value)));
+    labels
+}
+
+/// None for a task that has no container yet, or none any more.
+fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
+    let status = node.statuses.status(&task.id)?;
+    if !is_shown(task.desired_state(), status.state()) {
+        return None;
+    }
+    let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
+    let runs = matches!(status.state(), TaskState::Starting | TaskState::Running);
+    let paused = runs && node.runtime.is_paused(&task.id);
+    let container_status = match (runs, paused) {
+        (true, true) => ContainerStatus::Paused,
+        (true, false) => ContainerStatus::Running,
+        (false, _) => ContainerStatus::Exited,
+    };
+    let state = ContainerStateInfo {
+        status: container_status.into(),
+        pid: status.pid,
+        exit_code: status.exit_code.unwrap_or_default(),
+        oom_killed: status.oom_killed,
+        error: status.error.clone(),
+        started_at: status.since.filter(|_| runs),
+        finished_at: status.since.filter(|_| !runs),
+        health: status.health,
+        ..ContainerStateInfo::default()
+    };
+    let cluster = node.cluster.borrow();
+    let networks = task.networks.iter().filter_map(|held| cluster.networks.get(&held.network_id));
+    let networks = networks.map(|network| network.name.clone());
+    let mounts = mounts(node, &task.id, &spec, &ImageConfiguration::default());
+    Some(ContainerSummary {
+        id: task.id.clone(),
+        name: task::name(task),
+        image: spec.image,
+        command: [spec.command, spec.args].concat(),
+        created_at: task.meta.as_ref().and_then(|meta| meta.created_at),
+        state: Some(state),
+        ports: status.host_ports(&task.ports).filter(|_| runs).cloned().collect(),
+        labels: labels(task, spec.labels),
+        task_id: task.id.clone(),
+        mounts,
+        networks: networks.collect(),
+        ..ContainerSummary::default()
+    })
+}
+
+/// Fills in the sizes, where its files are still there and somebody waits for them.
+pub(super) async fn add_size(node: &Node, summary: &mut ContainerSummary, caller: &Caller) {
+    if caller.is_gone() {
+        return;
+    }
+    let Ok(Some((snapshot, image))) = node.images.snapshot(&summary.id).await else { return };
+    let caller = caller.clone();
+    let own = move || disk_usage::bytes(&snapshot.upper, || !caller.is_gone());
+    let own = tokio::task::spawn_blocking(own);
+    let Ok(own) = own.await else { return };
+    summary.own_size = Some(own);
+    summary.whole_size = image.map(|image| image.size + own);
+}
+
+pub(super) fn inspect_single(singles: &Singles, single: &Single) -> InspectContainerResponse {
+    let node = singles.node();
+    let record = single.record();
+    let config = record.config.clone().unwrap_or_default();
+    let places = singles.shown_places(&record).into_iter();
+    let networks: Vec<ContainerNetworkInfo> = places
+        .map(|(wanted, place)| match place {
+            Some(place) => network_info(&place),
+            None => ContainerNetworkInfo {
+                name: wanted.network,
+                mac_address: wanted.mac_address,
+                aliases: wanted.aliases,
+                ..ContainerNetworkInfo::default()
+            },
+        })
+        .collect();
+    let first = networks.first().cloned().unwrap_or_default();
+    let spec = config.spec.clone().unwrap_or_default();
+    let image = serde_json::from_str(&record.image_config).unwrap_or_default();
+    let checks = node.checks.of(&single.id);
+    InspectContainerResponse {
+        summary: Some(summary(node, &record)),
+        image_id: record.image_id.clone(),
+        args: command(&record),
+        log_path: node.log_path(&single.id).display().to_string(),
+        address: bare(&first.address),
+        gateway: first.gateway,
+        address6: bare(&first.address6),
+        gateway6: first.gateway6,
+        mounts: mounts(node, &single.id, &spec, &image),
+        config: Some(config),
+        networks,
+        image_config: record.image_config.clone(),
+        health_results: checks.last.into(),
+        failing_streak: checks.failing,
+    }
+}
+
+/// One of the networks that every node has itself, with the single containers that run on it.
+pub(super) fn node_network(singles: &Singles, name: &str) -> Option<GetNetworkResponse> {
+    let own = singles.node().fabric.network();
+    let spec = NetworkSpec { name: name.to_owned(), ..NetworkSpec::default() };
+    let mut network = Network { id: name.to_owned(), spec: Some(spec), ..Network::default() };
+    match name {
+        "bridge" => {
+            network.id.clone_from(&own.id);
+            network.subnet = own.subnet.to_string();
+            network.gateway = own.gateway.to_string();
+        }
+        "host" | "none" => {}
+        _ => return None,
+    }
+    let held = singles.all().into_iter().filter(|single| single.is_up()).filter_map(|single| {
+        let record = single.record();
+        let shown = summary(singles.node(), &record);
+        if !shown.networks.iter().any(|network| network == name) {
+            return None;
+        }
+        let mut places = singles.shown_places(&record).into_iter().filter_map(|(_, place)| place);
+        let place = places.find(|place| place.network.id == own.id);
+        Some(HeldAddress {
+            address: place.map(|place| place.address.to_string()).unwrap_or_default(),
+            address6: String::new(),
+            holder: format!("container {}", shown.name),
+            id: shown.id,
+            name: shown.name,
+        })
+    });
+    Some(GetNetworkResponse { held: held.collect(), network: Some(network) })
+}
+
+/// Without the prefix length.
+fn bare(address: &str) -> String {
+    address.split('/').next().unwrap_or_default().to_owned()
+}
+
+fn network_info(place: &Attached) -> ContainerNetworkInfo {
+    let Attached { network, address, .. } = place;
+    let mac = place.mac.unwrap_or_else(|| shoal_network::hardware_address(*address));
+    let second = |address| network.second(address);
+    let address6 = network.subnet6.zip(second(*address));
+    let mac: Vec<String> = mac.iter().map(|byte| format!("{byte:02x}")).collect();
+    ContainerNetworkInfo {
+        name: network.name.clone(),
+        network_id: network.id.clone(),
+        address: format!("{address}/{}", network.subnet.prefix_len()),
+        gateway: network.gateway.to_string(),
+        mac_address: mac.join(":"),
+        aliases: place.aliases.clone(),
+        address6: address6
+            .map(|(subnet, second)| format!("{second}/{}", subnet.prefix_len()))
+            .unwrap_or_default(),
+        gateway6: second(network.gateway).map(|second| second.to_string()).unwrap_or_default(),
+    }
+}
+
+pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerResponse {
+    let mut task = task.clone();
+    // With a placeholder that means nothing it never had a container: shown as written.
+    let _ = task::fill_in(node, &mut task);
+    let mut summary = task_summary(node, &task);
+    let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
+    let image = image_of(node, &task.id, &spec.image).await;
+    let args = task_command(&spec, image.clone());
+    if let Some(summary) = &mut summary {
+        summary.command.clone_from(&args);
+    }
+    let config = ContainerConfig {
+        name: task::name(&task),
+        spec: Some(ContainerSpec { labels: labels(&task, spec.labels.clone()), ..spec.clone() }),
+        ..ContainerConfig::default()
+    };
+    let image_id = image.as_ref().map(|image| image.id.to_string()).unwrap_or_default();
+    let image = image.map(|image| image.config).unwrap_or_default();
+    let cluster = node.cluster.borrow();
+    let place = |held: &shoal_proto::v1::NetworkAttachment| {
+        let address: ipnet::Ipv4Net = held.address.parse().ok()?;
+        let network = cluster.networks.get(&held.network_id)?.clone();
+        let aliases = held.aliases.clone();
+        Some(network_info(&Attached {
+            network,
+            address: address.addr(),
+            mac: None,
+            aliases,
+            interface: InterfaceSpec::default(),
+        }))
+    };
+    let networks: Vec<ContainerNetworkInfo> = task.networks.iter().filter_map(place).collect();
+    let first = networks.first().cloned().unwrap_or_default();
+    let checks = node.checks.of(&task.id);
+    InspectContainerResponse {
+        args: if summary.is_some() { args } else { Vec::new() },
+        summary,
+        image_id,
+        log_path: node.log_path(&task.id).display().to_string(),
+        address: bare(&first.address),
+        gateway: first.gateway,
+        address6: bare(&first.address6),
+        gateway6: first.gateway6,
+        mounts: mounts(node, &task.id, &spec, &image),
+        config: Some(config),
+        networks,
+        image_config: image.to_string().unwrap_or_default(),
+        health_results: checks.last.into(),
+        failing_streak: checks.failing,
+    }
+}
+
+/// As they are in the container, with the volumes that its image asks for.
+fn mounts(
+    node: &Node,
+    id: &str,
+    spec: &ContainerSpec,
+    image: &ImageConfiguration,
+) -> Vec<ContainerMountInfo> {
+    // What can't be mounted was refused before there was a container.
+    let mounts = container::wanted(spec, image).unwrap_or_default().into_iter();
+    let shown = mounts.map(|mount| {
+        let name = container::volume(&node.volumes, id, &mount);
+        let kind = match mount.r#type() {
+            MountType::Volume => "volume",
+            MountType::Bind => "bind",
+            MountType::Tmpfs => "tmpfs",
+            MountType::Image => "image",
+        };
+        let source = name.as_ref().map(|name| node.volumes.mountpoint(name).display().to_string());
+        ContainerMountInfo {
+            r#type: kind.to_owned(),
+            by_name: name.is_some() && is_by_name(&mount),
+            source: source.unwrap_or(mount.source),
+            target: mount.target,
+            read_only: mount.read_only,
+            name: name.unwrap_or_default(),
+            subpath: mount.subpath,
+            recursive: mount.recursive,
+        }
+    });
+    shown.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tasks_container_has_the_labels_of_swarm_and_compose() {
+        let task = Task {
+            id: "t1".to_owned(),
+            service_name: "app_web".to_owned(),
+            slot: 2,
+            ..Task::default()
+        };
+        let alone = labels(&task, BTreeMap::new());
+        assert_eq!(alone["com.docker.swarm.service.name"], "app_web");
+        assert_eq!(alone["com.docker.swarm.task.name"], "app_web.2.t1");
+        assert!(!alone.contains_key("com.docker.compose.service"));
+        let stack = ("com.docker.stack.namespace".to_owned(), "app".to_owned());
+        assert_eq!(labels(&task, [stack].into())["com.docker.compose.service"], "web");
+    }
+
+    #[test]
+    fn a_task_is_seen_from_its_start_until_it_is_removed() {
+        use TaskState::{
+            Complete, Failed, Preparing, Rejected, Remove, Running, Shutdown, Starting,
+        };
+        for (desired, state, expected) in [
+            (Running, Preparing, false),
+            (Running, Starting, true),
+            (Shutdown, Failed, true),
+            (Shutdown, Complete, true),
+            (Shutdown, Rejected, false),
+            (Remove, Running, true),
+            (Remove, Shutdown, false),
+            (Remove, Failed, false),
+        ] {
+            assert_eq!(is_shown(desired, state), expected, "{state}, to be {desired}");
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Logs, attach and exec.
+
+use std::io;
+use std::time::Duration;
+
+use shoal_proto::api::time::{system_time, timestamp};
+use shoal_proto::v1::attach_request::Part as AttachPart;
+use shoal_proto::v1::attach_response::Part;
+use shoal_proto::v1::exec_stream_request::Part as ExecPart;
+use shoal_proto::v1::{
+    AttachRequest, AttachResponse, ContainerLogsRequest, ExecStreamRequest, LogEntry, LogStream,
+    StartFailure, TerminalSize,
+};
+use shoal_runtime::{
+    ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecRequest, LogQuery,
+    LogReader, RuntimeError,
+};
+use tokio::task::JoinSet;
+use tokio_stream::{Stream, StreamExt};
+use tonic::{Status, Streaming};
+
+use super::{ContainersApi, Events, Target, runtime_error};
+use crate::engine::standalone::Singles;
+
+/// How often a log that is followed is looked at.
+const POLL: Duration = Duration::from_millis(50);
+
+fn response(part: Part) -> Result<AttachResponse, Status> {
+    Ok(AttachResponse { part: Some(part) })
+}
+
+pub(super) async fn logs(
+    singles: &Singles,
+    target: Target,
+    request: ContainerLogsRequest,
+) -> Result<Events<LogEntry>, Status> {
+    if let Target::Single(single) = &target {
+        let spec = single.record().config.and_then(|config| config.spec).unwrap_or_default();
+        let driver = spec.log.unwrap_or_default();
+        if driver.name == "none" {
+            return Err(Status::failed_precondition(
+                "the container keeps no log (--log-driver none)",
+            ));
+        }
+    }
+    let node = singles.node().clone();
+    let query = LogQuery {
+        tail: usize::try_from(request.tail).ok(),
+        since: request.since.as_ref().map(system_time),
+        until: request.until.as_ref().map(system_time),
+        until_now: !request.follow,
+    };
+    let id = target.id().to_owned();
+    let path = node.log_path(&id);
+    // All of it may have to be read for its last lines.
+    let reader = tokio::task::spawn_blocking(move || LogReader::open(&path, query)).await;
+    let reader = reader.map_err(|error| Status::internal(error.to_string()))?;
+    let mut reader = reader.map_err(|error| unread(&error))?;
+    let runs = {
+        let node = node.clone();
+        let id = id.clone();
+        move || match &target {
+            Target::Single(single) => single.may_run(),
+            Target::Task(_) => node.runtime.exists(&id),
+        }
+    };
+    let place = |[lines, bytes]: [u64; 2]| shoal_proto::v1::StreamPlace { lines, bytes };
+    Ok(Box::pin(async_stream::stream! {
+        loop {
+            // Asked first: what is written before the end is read after it.
+            let over = !request.follow || !runs();
+            loop {
+                match reader.next_ready() {
+                    Ok(Some(entry)) => yield Ok(LogEntry {
+                        task_id: id.clone(),
+                        time: Some(timestamp(entry.time)),
+                        stream: match entry.stderr {
+                            true => LogStream::Stderr,
+                            false => LogStream::Stdout,
+                        }
+                        .into(),
+                        line: entry.line,
+                        unfinished: entry.unfinished,
+                        after: entry.after.into_iter().flatten().map(place).collect(),
+                        node_id: node.id.to_string(),
+                        ..LogEntry::default()
+                    }),
+                    Ok(None) => break,
+                    Err(error) => {
+                        yield Err(unread(&error));
+                        return;
+                    }
+                }
+            }
+            if over {
+                if reader.is_cut_short() {
+                    yield Err(Status::failed_precondition(
+                        "the log was removed with its container before it was read: lines may be missing",
+                    ));
+                } else if reader.lacks_its_end() {
+                    yield Err(Status::resource_exhausted("the log's last lines were lost: no space on the disk"));
+                }
+                return;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }))
+}
+
+/// Who follows a log comes back to it when its agent has gone, and not when the disk does not read it.
+fn unread(error: &io::Error) -> Status {
+    match error.kind() {
+        io::ErrorKind::ResourceBusy => Status::unavailable(error.to_string()),
+        _ => Status::failed_precondition(format!("the log can't be read: {error}")),
+    }
+}
+
+/// Both directions, until either end is over. `first` says that it has begun; `settled` is done before the client hears
+/// of the end, with the exit code.
+fn carry<F: Future<Output = ()> + Send + 'static>(
+    first: Option<Part>,
+    reader: ConsoleReader,
+    writer: ConsoleWriter,
+    input: impl Stream<Item = ConsoleInput> + Send + 'static,
+    settled: impl FnOnce(i32) -> F + Send + 'static,
+) -> Events<AttachResponse> {
+    // It ends with the stream, also when the client is gone and nobody polls that any more.
+    let mut sends = JoinSet::new();
+    sends.spawn(send(writer, Box::pin(input)));
+    Box::pin(async_stream::stream! {
+        let _sends = sends;
+        yield Ok(AttachResponse { part: first });
+        let mut reader = reader;
+        loop {
+            match reader.next().await {
+                Ok(Some(ConsoleEvent::Stdout(bytes))) => yield response(Part::Stdout(bytes)),
+                Ok(Some(ConsoleEvent::Stderr(bytes))) => yield response(Part::Stderr(bytes)),
+                Ok(Some(ConsoleEvent::Exited(exit))) => {
+                    settled(exit.code).await;
+                    yield response(Part::Exited(exit.code));
+                    break;
+                }
+                Ok(None) | Err(_) => {
+                    yield Err(Status::data_loss(
+                        "the connection to the container ended: it was killed with its shim, or \
+                         you read too slowly",
+                    ));
+                    break;
+                }
+            }
+        }
+    })
+}
+
+async fn send(
+    mut writer: ConsoleWriter,
+    mut input: std::pin::Pin<Box<impl Stream<Item = ConsoleInput>>>,
+) {
+    while let Some(input) = input.next().await {
+        if writer.send(&input).await.is_err() {
+            return;
+        }
+    }
+    // It has no more to say, and listens still. Kept open until the output ends.
+    std::future::pending::<()>().await;
+}
+
+fn size(size: TerminalSize) -> ConsoleInput {
+    let number = |number: u32| u16::try_from(number).unwrap_or(u16::MAX);
+    ConsoleInput::Resize { columns: number(size.columns), rows: number(size.rows) }
+}
+
+pub(super) async fn attach(
+    api: &ContainersApi,
+    mut parts: Streaming<AttachRequest>,
+) -> Result<Events<AttachResponse>, Status> {
+    let first = parts.next().await.transpose()?.and_then(|first| first.part);
+    let Some(AttachPart::Header(header)) = first else {
+        return Err(Status::invalid_argument("an attach begins with its header"));
+    };
+    let target = api.target(&header.container)?;
+    if let Target::Single(single) = &target {
+        api.singles.note(single, "attach", &[]);
+    }
+    let console = match (&target, header.start) {
+        (Target::Single(single), true) => match api.singles.start(single, Some(header.stdin)).await
+        {
+            Ok(console) => console,
+            Err(failure) => {
+                let (exit_code, message) = (failure.code, failure.message);
+                let failure = Part::StartFailure(StartFailure { exit_code, message });
+                return Ok(Box::pin(tokio_stream::iter([response(failure)])));
+            }
+        },
+        (Target::Single(single), false) => {
+            api.singles.running(single)?;
+            None
+        }
+        (Target::Task(_), _) => None,
+    };
+    let (reader, writer) = match console {
+        Some(console) => console,
+        None => {
+            let attached = api.node().runtime.attach(target.id(), header.stdin).await;
+            attached.map_err(|error| runtime_error(&error))?
+        }
+    };
+    let input = parts.filter_map(|part| match part.ok()?.part? {
+        AttachPart::Input(bytes) => Some(ConsoleInput::Data(bytes)),
+        AttachPart::CloseInput(_) => Some(ConsoleInput::Close),
+        AttachPart::Resize(new) => Some(size(new)),
+        AttachPart::Header(_) => None,
+    });
+    let singles = api.singles.clone();
+    let settled = move |_: i32| async move {
+        if let Target::Single(single) = target {
+            singles.until_settled(&single).await;
+        }
+    };
+    Ok(carry(None, reader, writer, input, settled))
+}
+
+pub(super) async fn exec(
+    api: &ContainersApi,
+    mut parts: Streaming<ExecStreamRequest>,
+) -> Result<Events<AttachResponse>, Status> {
+    let first = parts.next().await.transpose()?.and_then(|first| first.part);
+    let Some(ExecPart::Header(header)) = first else {
+        return Err(Status::invalid_argument("an exec begins with its header"));
+    };
+    let target = api.target(&header.container)?;
+    if header.command.is_empty() {
+        return Err(Status::invalid_argument("no command to execute"));
+    }
+    if api.node().runtime.is_paused(target.id()) {
+        return Err(Status::failed_precondition("the container is paused; unpause it first"));
+    }
+    let words = header.command.join(" ");
+    let initial = header.size.unwrap_or_default();
+    let number = |number: u32| u16::try_from(number).unwrap_or(0);
+    let request = ExecRequest {
+        args: header.command,
+        env: header.env,
+        cwd: header.working_dir,
+        user: header.user,
+        terminal: header.tty,
+        size: (number(initial.columns), number(initial.rows)),
+        stdin: header.stdin,
+        privileged: header.privileged,
+        mode: if header.detach { ExecMode::Detach } else { ExecMode::Attach },
+        ..ExecRequest::default()
+    };
+    let started = api.node().runtime.exec_attached(target.id(), request).await;
+    let (process, reader, writer) = match started {
+        Ok(started) => started,
+        Err(RuntimeError::Exec { code, message }) => {
+            let failure = Part::StartFailure(StartFailure { exit_code: code, message });
+            return Ok(Box::pin(tokio_stream::iter([response(failure)])));
+        }
+        Err(error) => return Err(runtime_error(&error)),
+    };
+    if let Target::Single(single) = &target {
+        for step in ["exec_create", "exec_start"] {
+            api.singles.note(single, &format!("{step}: {words}"), &[]);
+        }
+    }
+    if header.detach {
+        return Ok(Box::pin(tokio_stream::iter([Ok(AttachResponse { part: None })])));
+    }
+    let input = parts.filter_map(|part| match part.ok()?.part? {
+        ExecPart::Input(bytes) => Some(ConsoleInput::Data(bytes)),
+        ExecPart::CloseInput(_) => Some(ConsoleInput::Close),
+        ExecPart::Resize(new) => Some(size(new)),
+        ExecPart::Detach(_) => Some(ConsoleInput::Detach),
+        ExecPart::Header(_) => None,
+    });
+    let entry = api.execs.add(target.id(), process);
+    let first = Part::Exec(entry.number);
+    let singles = api.singles.clone();
+    let settled = move |code: i32| async move {
+        drop(entry);
+        if let Target::Single(single) = target {
+            singles.note(&single, "exec_die", &[("exitCode", code.to_string())]);
+        }
+    };
+    Ok(carry(Some(first), reader, writer, input, settled))
+}

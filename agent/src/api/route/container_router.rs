@@ -1,0 +1,455 @@
+//! The containers of the whole cluster by name: a request for a service's container is led on to the node
+//! that has it. Single containers are the node's own, and go before.
+//!
+//! Every request for a container begins with a message whose first field says which; of the rest
+//! nothing is read here.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::BodyDataStream;
+use bytes::{Buf, Bytes, BytesMut};
+use http::{Request, Response};
+use prost::Message;
+use shoal_core::lookup::{self, LookupError};
+use shoal_core::store::{Store, Task};
+use shoal_manager::ca::{Credentials, node_name};
+use shoal_manager::messages::checked_answer;
+use shoal_proto::v1::containers_server::{ContainersServer, SERVICE_NAME};
+use shoal_proto::v1::{ContainerStatsRequest, TaskState};
+use shoal_proto::{MAX_HEADERS, NodeId};
+use tokio::sync::watch;
+use tokio_stream::StreamExt;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::server::NamedService;
+use tonic::transport::{Channel, Endpoint};
+use tower::{Service, ServiceExt};
+
+use crate::api::ContainersApi;
+use crate::cluster::managers::Managers;
+use crate::cluster::role::{OwnRole, Role, Running};
+use crate::engine::standalone::{SingleError, Singles};
+
+/// Whether a message is compressed, and its length (gRPC over HTTP/2, "Length-Prefixed-Message").
+const PREFIX: usize = 5;
+/// A request with this header is about a container of this node's, whose mounts another is to have: what another node says
+/// of its own would mean this one's folders.
+const ONLY_HERE: &str = "shoal-only-here";
+/// The first message of a request: what is sent on comes after it.
+const MAX_FIRST: usize = 4 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node that dies ends what goes through it.
+const KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// A container that was restarted is waited for this long.
+const RESTART: Duration = Duration::from_secs(30);
+
+/// Clones share it.
+#[derive(Clone)]
+pub(crate) struct Reach {
+    own: ContainersServer<ContainersApi>,
+    singles: Singles,
+    role: OwnRole,
+    managers: Managers,
+    credentials: watch::Receiver<Option<Credentials>>,
+}
+
+/// The first field of a request, which may be there several times.
+#[derive(Clone, PartialEq, Message)]
+struct Names {
+    #[prost(string, repeated, tag = "1")]
+    names: Vec<String>,
+}
+
+/// The first message of a stream.
+#[derive(Clone, PartialEq, Message)]
+struct Begin {
+    #[prost(message, optional, tag = "1")]
+    header: Option<Names>,
+}
+
+/// Where a request says which containers it is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Form {
+    One,
+    Several,
+    Header,
+}
+
+impl Form {
+    /// None: it is about no container that is there.
+    fn of(method: &str) -> Option<Self> {
+        match method {
+            "CreateContainer" | "ListContainers" | "GetNodeNetwork" | "WatchNode"
+            | "TrustProjects" => None,
+            "AttachContainer" | "ExecContainer" | "CopyToContainer" => Some(Self::Header),
+            "ContainerStats" => Some(Self::Several),
+            _ => Some(Self::One),
+        }
+    }
+
+    fn names(self, message: &[u8]) -> Result<Vec<String>, prost::DecodeError> {
+        Ok(match self {
+            Self::One | Self::Several => Names::decode(message)?.names,
+            Self::Header => Begin::decode(message)?.header.unwrap_or_default().names,
+        })
+    }
+
+    /// The same message about the containers with those ids. Of a field that is there twice the last counts
+    /// (protobuf, "Last One Wins").
+    fn about(self, message: &[u8], ids: Vec<String>) -> Result<Vec<u8>, prost::DecodeError> {
+        let more = match self {
+            Self::One => Names { names: ids }.encode_to_vec(),
+            Self::Header => Begin { header: Some(Names { names: ids }) }.encode_to_vec(),
+            Self::Several => {
+                let request = ContainerStatsRequest::decode(message)?;
+                return Ok(ContainerStatsRequest { containers: ids, ..request }.encode_to_vec());
+            }
+        };
+        Ok([message, &more].concat())
+    }
+}
+
+/// A service's container that is meant.
+struct Found {
+    task: Task,
+    /// Its node's name.
+    node: String,
+    /// Where that is; none when it is this one.
+    address: Option<String>,
+}
+
+impl Reach {
+    pub(crate) fn new(
+        own: ContainersServer<ContainersApi>,
+        singles: Singles,
+        role: OwnRole,
+        managers: Managers,
+        credentials: watch::Receiver<Option<Credentials>>,
+    ) -> Self {
+        Self { own, singles, role, managers, credentials }
+    }
+
+    async fn here(&self, request: Request<Body>) -> Response<Body> {
+        match self.own.clone().oneshot(request).await {
+            Ok(answer) => answer,
+            Err(never) => match never {},
+        }
+    }
+
+    async fn serve(self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
+        let Some(form) = Form::of(&method) else { return Ok(self.here(request).await) };
+        let (head, body) = request.into_parts();
+        let mut rest = axum::body::Body::new(body).into_data_stream();
+        let (message, more) = first(&mut rest).await?;
+        let names = form.names(&message);
+        let wrong = |error: prost::DecodeError| Status::invalid_argument(error.to_string());
+        let mut names = names.map_err(wrong)?;
+        let role = self.role.now().await;
+        let found = match &role {
+            Role::Manager(manager) => self.find_all(&manager.store(), &mut names)?,
+            Role::Worker if method != "WaitContainer" => {
+                self.check_here(&names)?;
+                None
+            }
+            // Who waits may ask for one that is gone.
+            Role::Worker | Role::Locked | Role::Unknown => None,
+        };
+        if let Some(Found { task, node, address: Some(_) }) = &found
+            && head.headers.contains_key(ONLY_HERE)
+        {
+            return Err(Status::failed_precondition(format!(
+                "{}.{} is on node {node}, and so is what it has mounted; \"ctl run --like {0}\" runs there",
+                task.service_name, task.slot
+            )));
+        }
+        let message = match &found {
+            Some(_) => form.about(&message, names).map_err(wrong)?,
+            None => message.to_vec(),
+        };
+        let begin = [Ok(prefixed(&message)), Ok(more)];
+        let body = axum::body::Body::from_stream(tokio_stream::iter(begin).chain(rest));
+        let request = Request::from_parts(head, Body::new(body));
+        let answer = match found.as_ref().and_then(|found| Some((found, found.address.clone()?))) {
+            Some((found, address)) => self.there(found, &address, request).await?,
+            None => self.here(request).await,
+        };
+        // An answer that has its status at once is an error.
+        let is_done = !answer.headers().contains_key("grpc-status");
+        if let (Role::Manager(manager), Some(found)) = (role, found)
+            && method == "RestartContainer"
+            && is_done
+        {
+            until_back(&manager, &found.task).await;
+        }
+        Ok(answer)
+    }
+
+    /// The service's container that is meant, the first of several, which have to be on one node. Their ids
+    /// take the place of their names. None when all are this node's own.
+    fn find_all(&self, store: &Store, names: &mut [String]) -> Result<Option<Found>, Status> {
+        let mut first: Option<Found> = None;
+        let mut nodes = BTreeSet::new();
+        for name in names {
+            let found = self.find(store, name)?;
+            nodes.insert(found.as_ref().and_then(|found| found.address.clone()));
+            if let Some(found) = found {
+                *name = found.task.id.to_string();
+                first.get_or_insert(found);
+            }
+        }
+        match nodes.len() {
+            0 | 1 => Ok(first),
+            _ => Err(Status::invalid_argument(
+                "these containers are on several nodes; ask for those of one at a time",
+            )),
+        }
+    }
+
+    /// A worker knows its own containers alone.
+    fn check_here(&self, names: &[String]) -> Result<(), Status> {
+        for name in names {
+            if let Err(SingleError::Missing(name)) = self.singles.target(name) {
+                let managers = self.managers.addresses().join(", ");
+                return Err(Status::not_found(format!(
+                    "no such container on this node: {name}; for those of others ask on a manager \
+                     ({managers})"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn find(&self, store: &Store, name: &str) -> Result<Option<Found>, Status> {
+        let name = name.trim_start_matches('/');
+        if self.singles.called(name).is_some() {
+            return Ok(None);
+        }
+        let task = match lookup::container(store, name) {
+            Ok(task) => task,
+            Err(error @ LookupError::Missing { .. }) if lookup::is_services_name(store, name) => {
+                return Err(Status::not_found(error.to_string()));
+            }
+            Err(LookupError::Missing { .. }) if self.singles.find(name).is_ok() => return Ok(None),
+            // The beginning of an id.
+            Err(LookupError::Missing { .. }) => match lookup::task(store, name) {
+                Ok(task) => task,
+                Err(_) => return Ok(None),
+            },
+            Err(error) => return Err(Status::invalid_argument(error.to_string())),
+        };
+        let Some(node) = task.node.and_then(|id| store.node(id)) else {
+            let said = [&task.status.error, &task.status.message];
+            let said = said.into_iter().find(|words| !words.is_empty()).cloned();
+            return Err(Status::failed_precondition(format!(
+                "{}.{} has no container yet: {}",
+                task.service_name,
+                task.slot,
+                said.unwrap_or_default()
+            )));
+        };
+        Ok(Some(Found {
+            address: (node.id != self.singles.node().id).then(|| node.status.address.clone()),
+            node: node.spec.name.clone(),
+            task: (**task).clone(),
+        }))
+    }
+
+    async fn there(
+        &self,
+        found: &Found,
+        address: &str,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Status> {
+        let Found { node, task, .. } = found;
+        let unreachable = |error: tonic::transport::Error| {
+            Status::unavailable(format!(
+                "{}.{} is on node {node}, which can't be reached at {address}: {}",
+                task.service_name,
+                task.slot,
+                innermost(&error)
+            ))
+        };
+        self.pass_on(address, task.node, request, unreachable).await
+    }
+
+    /// Whether a node's id is this one's.
+    pub(crate) fn is_here(&self, id: &str) -> bool {
+        id.parse::<NodeId>() == Ok(self.singles.node().id)
+    }
+
+    /// Passes a request on to another node, by its id.
+    pub(crate) async fn to_node(
+        &self,
+        id: &str,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Status> {
+        let Role::Manager(manager) = self.role.now().await else {
+            let managers = self.managers.addresses().join(", ");
+            return Err(Status::failed_precondition(format!(
+                "only managers reach into other nodes: ask on one ({managers})"
+            )));
+        };
+        let node = id.parse::<NodeId>().ok().and_then(|id| manager.store().node(id).cloned());
+        let node = node.ok_or_else(|| Status::not_found(format!("no such node: {id}")))?;
+        let (name, address) = (&node.spec.name, &node.status.address);
+        let unreachable = |error: tonic::transport::Error| {
+            let why = innermost(&error);
+            Status::unavailable(format!("node {name} can't be reached at {address}: {why}"))
+        };
+        self.pass_on(address, Some(node.id), request, unreachable).await
+    }
+
+    async fn pass_on(
+        &self,
+        address: &str,
+        node: Option<NodeId>,
+        request: Request<Body>,
+        unreachable: impl Fn(tonic::transport::Error) -> Status,
+    ) -> Result<Response<Body>, Status> {
+        let mut channel = self.connect(address, node).await.map_err(&unreachable)?;
+        let (mut head, body) = request.into_parts();
+        // The path alone: the connection knows where to.
+        let path = head.uri.path().to_owned();
+        head.uri = path.parse().map_err(|_| Status::invalid_argument("the request has no path"))?;
+        let channel = ServiceExt::<Request<Body>>::ready(&mut channel).await;
+        let answer = channel.map_err(&unreachable)?.call(Request::from_parts(head, body)).await;
+        Ok(answer.map_err(&unreachable)?.map(|body| checked_answer(&path, Body::new(body))))
+    }
+
+    async fn connect(
+        &self,
+        address: &str,
+        node: Option<NodeId>,
+    ) -> Result<Channel, tonic::transport::Error> {
+        way_to(address, node, &self.credentials)?.connect().await
+    }
+}
+
+/// The way to another node, which has to show that it is that one.
+pub(crate) fn way_to(
+    address: &str,
+    node: Option<NodeId>,
+    credentials: &watch::Receiver<Option<Credentials>>,
+) -> Result<Endpoint, tonic::transport::Error> {
+    let credentials = credentials.borrow().clone();
+    let mut endpoint = Endpoint::from_shared(format!("https://{address}"))?;
+    if let Some((credentials, node)) = credentials.zip(node) {
+        let config = credentials.current().client_config();
+        // That very node, be it a manager or not.
+        endpoint = endpoint.tls_config(config.domain_name(node_name(node)))?;
+    }
+    Ok(endpoint
+        .http2_max_header_list_size(MAX_HEADERS)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(KEEP_ALIVE)
+        .tcp_nodelay(true))
+}
+
+/// Until the slot has a container again that runs, or that has come to nothing.
+async fn until_back(manager: &Running, before: &Task) {
+    let is_next = |task: &Task| {
+        task.slot == before.slot
+            && task.id != before.id
+            && task.meta.created_version > before.meta.created_version
+            && task.state() >= TaskState::Running
+            && task.desired <= TaskState::Running
+    };
+    let is_back = |store: &Store| store.service_tasks(before.service).any(|task| is_next(task));
+    // Whoever looks sees what it waits for.
+    let _ = tokio::time::timeout(RESTART, manager.until(is_back)).await;
+}
+
+/// The reason: what is around it says only that it was the transport.
+fn innermost(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), innermost)
+}
+
+fn prefixed(message: &[u8]) -> Bytes {
+    let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
+    [&[0][..], &length.to_be_bytes(), message].concat().into()
+}
+
+/// The first message, and what has come with it.
+async fn first(body: &mut BodyDataStream) -> Result<(Bytes, Bytes), Status> {
+    let mut read = BytesMut::new();
+    loop {
+        if let Some(prefix) = read.first_chunk::<PREFIX>() {
+            let [compressed, length @ ..] = *prefix;
+            let length = u32::from_be_bytes(length) as usize;
+            if compressed != 0 || length > MAX_FIRST {
+                return Err(Status::invalid_argument("the request's first message is too large"));
+            }
+            if read.len() >= PREFIX + length {
+                read.advance(PREFIX);
+                let message = read.split_to(length).freeze();
+                return Ok((message, read.freeze()));
+            }
+        }
+        match body.next().await {
+            Some(Ok(more)) => read.extend_from_slice(&more),
+            Some(Err(error)) => return Err(Status::unavailable(error.to_string())),
+            None => return Err(Status::invalid_argument("the request has no message")),
+        }
+    }
+}
+
+impl NamedService for Reach {
+    const NAME: &'static str = SERVICE_NAME;
+}
+
+impl Service<Request<Body>> for Reach {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let reach = self.clone();
+        Box::pin(async move { Ok(reach.serve(request).await.unwrap_or_else(Status::into_http)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::attach_request::Part;
+    use shoal_proto::v1::{AttachHeader, AttachRequest, KillContainerRequest};
+
+    use super::*;
+
+    #[test]
+    fn a_request_is_led_on_by_id_with_all_else_that_it_says() {
+        let kill =
+            KillContainerRequest { container: "web".to_owned(), signal: "HUP".to_owned(), exec: 7 };
+        let message = kill.encode_to_vec();
+        assert_eq!(Form::One.names(&message).unwrap(), ["web"]);
+        let id = || vec!["id".to_owned()];
+        let led = Form::One.about(&message, id()).unwrap();
+        let led = KillContainerRequest::decode(&*led).unwrap();
+        assert_eq!(led, KillContainerRequest { container: "id".to_owned(), ..kill });
+
+        let header = AttachHeader { container: "web".to_owned(), stdin: true, start: true };
+        let message = AttachRequest { part: Some(Part::Header(header.clone())) }.encode_to_vec();
+        assert_eq!(Form::Header.names(&message).unwrap(), ["web"]);
+        let led = Form::Header.about(&message, id()).unwrap();
+        let led = AttachRequest::decode(&*led).unwrap();
+        let header = AttachHeader { container: "id".to_owned(), ..header };
+        assert_eq!(led.part, Some(Part::Header(header)));
+
+        let containers = vec!["a".to_owned(), "b".to_owned()];
+        let stats = ContainerStatsRequest { containers: containers.clone(), stream: true };
+        let message = stats.encode_to_vec();
+        assert_eq!(Form::Several.names(&message).unwrap(), containers);
+        let led = Form::Several.about(&message, id()).unwrap();
+        let led = ContainerStatsRequest::decode(&*led).unwrap();
+        assert_eq!(led, ContainerStatsRequest { containers: id(), stream: true });
+    }
+}

@@ -1,0 +1,216 @@
+//! Requests that one node has for another, over the connections that nodes have with each other.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::body::Body;
+use http::header::{CONNECTION, EXPECT, HOST, RANGE, TRANSFER_ENCODING};
+use http::{HeaderName, HeaderValue, Method, Request, Response, Version};
+use shoal_core::store::Store;
+use shoal_image::Digest;
+use shoal_manager::ca::peer_identity;
+use shoal_manager::turns::holding;
+use shoal_proto::NodeId;
+use shoal_proto::v1::NodeRole;
+use tonic::body::Body as NodeBody;
+use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+use tonic::transport::{Channel, Endpoint};
+use tower::{Service as _, ServiceExt as _};
+
+use super::error::Refusal;
+use super::{Caller, Registry, users};
+use crate::cluster::role::Role;
+
+/// Who has asked the node that asks now.
+const FROM: HeaderName = HeaderName::from_static("shoal-registry-from");
+/// Only what the node itself has is wanted.
+const HERE: HeaderName = HeaderName::from_static("shoal-registry-here");
+const CONNECT: Duration = Duration::from_secs(2);
+/// A node that dies ends what goes through it.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// Requests of one worker that are answered at a time; further ones wait. Each answer holds a megabyte while it is not read.
+const WORKERS_EACH: usize = 128;
+
+/// Whether a request is for this node alone. Whoever says so without being a node gets no more by it.
+pub(super) fn is_for_here(request: &Request<Body>, caller: Caller) -> bool {
+    caller != Caller::Own && request.headers().contains_key(HERE)
+}
+
+impl Registry {
+    /// Whether a request at the nodes' port is for the registry.
+    pub(crate) fn expects(path: &str) -> bool {
+        path == "/v2" || path.starts_with("/v2/")
+    }
+
+    /// Answers another node. One that is no manager any more sends nobody on.
+    pub(crate) async fn visit(&self, request: Request<NodeBody>) -> Response<NodeBody> {
+        let answer = match (self.visitor(&request), self.shared.role.now().await) {
+            (Some((node, caller)), Role::Manager(manager)) => {
+                // One that was taken out may have a certificate that is good still.
+                let role = manager.store().node(node).map(|node| node.present_role());
+                match role {
+                    Some(NodeRole::Manager) => self.answer(request.map(Body::new), caller).await,
+                    Some(_) => {
+                        let turn = self.shared.turns.of(node, WORKERS_EACH).acquire_owned().await;
+                        let answer = self.answer(request.map(Body::new), caller).await;
+                        return answer.map(|body| holding(NodeBody::new(body), turn));
+                    }
+                    None => Refusal::NoLogin.into_response(),
+                }
+            }
+            (Some(_), _) => Refusal::NotReady.into_response(),
+            (None, _) => Refusal::NoLogin.into_response(),
+        };
+        answer.map(NodeBody::new)
+    }
+
+    /// That the cluster's root has signed a certificate, TLS has checked.
+    fn visitor(&self, request: &Request<NodeBody>) -> Option<(NodeId, Caller)> {
+        let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
+        let shown = peer_identity(connection.peer_certs()?.first()?).ok()?;
+        let own = self.shared.credentials.borrow().as_ref()?.current().identity().clone();
+        if shown.cluster != own.cluster {
+            return None;
+        }
+        let caller = match request.headers().get(FROM) {
+            None => Caller::Node(shown.node),
+            Some(from) => Caller::Stranger(from.to_str().ok()?.parse().ok()?, Some(shown.node)),
+        };
+        Some((shown.node, caller))
+    }
+
+    /// A worker's part: the managers know names, users and blobs.
+    pub(super) async fn ask_managers(
+        &self,
+        mut request: Request<Body>,
+        caller: Caller,
+    ) -> Result<Response<Body>, Refusal> {
+        let login = users::login(request.headers())?;
+        let headers = request.headers_mut();
+        headers.remove(FROM);
+        headers.remove(HERE);
+        if let Caller::Stranger(from, _) = caller {
+            // Without a login it would pass for this node's own.
+            login.ok_or(Refusal::NoLogin)?;
+            headers.insert(FROM, address(from));
+        }
+        let mut why = "none is known".to_owned();
+        for address in self.shared.managers.addresses() {
+            match self.channel(&address).await {
+                Ok(_) => return self.send(&address, request).await,
+                Err(refusal) => why = refusal.to_string(),
+            }
+        }
+        Err(Refusal::Away(why))
+    }
+
+    /// Has another manager answer in this one's place.
+    pub(super) async fn pass_on(
+        &self,
+        address: &str,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, Refusal> {
+        request.headers_mut().remove(FROM);
+        request.headers_mut().insert(HERE, HeaderValue::from_static("1"));
+        self.send(address, request).await
+    }
+
+    /// The answer of the first other manager that has a blob.
+    pub(super) async fn ask_others(
+        &self,
+        store: &Store,
+        method: Method,
+        digest: &Digest,
+        range: Option<&HeaderValue>,
+    ) -> Option<Response<Body>> {
+        let own = self.shared.node.id;
+        let others = store.nodes().filter(|node| node.raft_id.is_some() && node.id != own);
+        let addresses: Vec<String> = others.map(|node| node.status.address.clone()).collect();
+        for address in addresses {
+            let mut request = Request::new(Body::empty());
+            *request.method_mut() = method.clone();
+            // A repository's name has to be there; blobs are of none.
+            *request.uri_mut() = format!("/v2/any/blobs/{digest}").parse().ok()?;
+            request.headers_mut().insert(HERE, HeaderValue::from_static("1"));
+            if let Some(range) = range {
+                request.headers_mut().insert(RANGE, range.clone());
+            }
+            match self.send(&address, request).await {
+                Ok(answer) if answer.status().is_success() => return Some(answer),
+                Ok(_) => {}
+                Err(refusal) => {
+                    tracing::debug!(address, %refusal, "a manager is not asked for a blob")
+                }
+            }
+        }
+        None
+    }
+
+    async fn send(&self, address: &str, request: Request<Body>) -> Result<Response<Body>, Refusal> {
+        let (mut head, body) = request.into_parts();
+        // It goes with this node's certificate, which is all that the managers' other services ask for.
+        if !Self::expects(head.uri.path()) {
+            return Err(Refusal::Path(head.uri.path().chars().take(200).collect()));
+        }
+        // The connection knows where to; the rest is of the one that the request came by.
+        let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+        head.uri = path.parse().map_err(|_| Refusal::Path(String::new()))?;
+        head.version = Version::HTTP_2;
+        for name in [HOST, CONNECTION, TRANSFER_ENCODING, EXPECT] {
+            head.headers.remove(name);
+        }
+        let request = Request::from_parts(head, NodeBody::new(body));
+        let mut channel = self.channel(address).await?;
+        let ready = channel.ready().await;
+        let answer = match ready {
+            Ok(ready) => ready.call(request).await,
+            Err(error) => Err(error),
+        };
+        let answer = answer.map_err(|error| {
+            self.channels().remove(address);
+            Refusal::Away(format!("{address}: {}", innermost(&error)))
+        })?;
+        let (head, body) = answer.into_parts();
+        let mut answer = Response::new(Body::new(body));
+        *answer.status_mut() = head.status;
+        *answer.headers_mut() = head.headers;
+        Ok(answer)
+    }
+
+    fn channels(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
+        self.shared.channels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A connection to a manager: its certificate has to say that it is one.
+    async fn channel(&self, address: &str) -> Result<Channel, Refusal> {
+        if let Some(channel) = self.channels().get(address) {
+            return Ok(channel.clone());
+        }
+        let credentials = self.shared.credentials.borrow().clone().ok_or(Refusal::NotReady)?;
+        let away = |error: tonic::transport::Error| {
+            Refusal::Away(format!("{address}: {}", innermost(&error)))
+        };
+        let endpoint = Endpoint::from_shared(format!("https://{address}")).map_err(away)?;
+        let endpoint = endpoint.tls_config(credentials.current().client_config()).map_err(away)?;
+        let endpoint = endpoint
+            .connect_timeout(CONNECT)
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE)
+            .http2_adaptive_window(true)
+            .tcp_nodelay(true);
+        let channel = endpoint.connect().await.map_err(away)?;
+        self.channels().insert(address.to_owned(), channel.clone());
+        Ok(channel)
+    }
+}
+
+fn address(from: IpAddr) -> HeaderValue {
+    HeaderValue::from_str(&from.to_string()).expect("an address is plain text")
+}
+
+/// The reason: what is around it says only that it was the transport.
+fn innermost(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), innermost)
+}

@@ -1,0 +1,188 @@
+//! Names in the managers' store: what is there, and changes of it in the name of whoever asks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use http::{HeaderMap, Request as HttpRequest, Response};
+use serde_json::json;
+use shoal_core::store::{Payload, Store};
+use shoal_image::Digest;
+use shoal_manager::{ControlGate, caller_identity};
+use shoal_proto::v1::control_client::ControlClient;
+use shoal_proto::v1::{
+    Author, CreatePayloadRequest, PayloadKind, PayloadSpec, RemovePayloadRequest,
+    UpdatePayloadRequest,
+};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Request, Status};
+
+use super::error::Refusal;
+use super::{Call, field, json as answer};
+
+/// A change is seen here so soon after the leader has made it, or the manager is in trouble.
+const NEWS: Duration = Duration::from_secs(5);
+/// Two that make the same tag at once.
+const TRIES: usize = 3;
+
+/// A manifest of a repository.
+pub(super) fn manifest<'a>(
+    store: &'a Store,
+    repository: &str,
+    digest: &Digest,
+) -> Option<&'a Arc<Payload>> {
+    store.newest_payload(PayloadKind::Manifest, &format!("{repository}@{digest}"))
+}
+
+/// What a tag means.
+pub(super) fn tag(store: &Store, repository: &str, tag: &str) -> Option<Digest> {
+    let tag = store.newest_payload(PayloadKind::Tag, &format!("{repository}:{tag}"))?;
+    std::str::from_utf8(&tag.data).ok()?.parse().ok()
+}
+
+/// The manifests of a repository.
+pub(super) fn manifests<'a>(
+    store: &'a Store,
+    repository: &str,
+) -> impl Iterator<Item = (Digest, &'a Arc<Payload>)> {
+    let prefix = format!("{repository}@");
+    store.payloads().filter(|one| one.kind() == PayloadKind::Manifest).filter_map(move |one| {
+        let digest = one.spec.name.strip_prefix(&prefix)?.parse().ok()?;
+        Some((digest, one))
+    })
+}
+
+fn tags(store: &Store) -> impl Iterator<Item = (&str, &str)> {
+    let tags = store.payloads().filter(|one| one.kind() == PayloadKind::Tag);
+    tags.filter_map(|one| one.spec.name.split_once(':'))
+}
+
+/// The tags of a repository that mean a manifest, with the repository's name.
+pub(super) fn tags_of(store: &Store, repository: &str, digest: &Digest) -> Vec<String> {
+    let own = tags(store).filter(|(name, tag)| {
+        *name == repository && self::tag(store, name, tag).as_ref() == Some(digest)
+    });
+    own.map(|(name, tag)| format!("{name}:{tag}")).collect()
+}
+
+/// The part of a list that is asked for (`n` and `last`), with what the next part is asked for by.
+fn part(all: BTreeSet<&str>, request: &HttpRequest<Body>) -> (Vec<String>, Option<String>) {
+    let last = field(request, "last").unwrap_or_default();
+    let most = field(request, "n").and_then(|text| text.parse().ok()).unwrap_or(usize::MAX);
+    let mut rest = all.into_iter().filter(|name| **name > *last).map(str::to_owned);
+    let part: Vec<String> = rest.by_ref().take(most).collect();
+    let next = rest
+        .next()
+        .and_then(|_| part.last())
+        .map(|last| format!("<{}?n={most}&last={last}>; rel=\"next\"", request.uri().path()));
+    (part, next)
+}
+
+impl Call<'_> {
+    pub(super) fn catalog(&self, request: &HttpRequest<Body>) -> Result<Response<Body>, Refusal> {
+        let store = self.manager.store();
+        let (names, next) = part(tags(&store).map(|(name, _)| name).collect(), request);
+        Ok(listed(json!({"repositories": names}), next))
+    }
+
+    pub(super) fn tags(
+        &self,
+        repository: &str,
+        request: &HttpRequest<Body>,
+    ) -> Result<Response<Body>, Refusal> {
+        let store = self.manager.store();
+        let own = tags(&store).filter(|(name, _)| *name == repository).map(|(_, tag)| tag);
+        let own: BTreeSet<&str> = own.collect();
+        if own.is_empty() && manifests(&store, repository).next().is_none() {
+            return Err(Refusal::NoRepository(repository.to_owned()));
+        }
+        let (tags, next) = part(own, request);
+        Ok(listed(json!({"name": repository, "tags": tags}), next))
+    }
+
+    /// Keeps a manifest, unless it is there.
+    pub(super) async fn keep_manifest(
+        &self,
+        name: String,
+        labels: impl IntoIterator<Item = (&'static str, String)>,
+        data: Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let kind = PayloadKind::Manifest.into();
+        let spec = PayloadSpec { kind, name, labels, ..PayloadSpec::default() };
+        match self.create(spec, data).await {
+            Err(status) if status.code() != Code::AlreadyExists => Err(Refusal::Managers(status)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn keep_tag(&self, name: &str, digest: &Digest) -> Result<(), Refusal> {
+        let (kind, data) = (PayloadKind::Tag.into(), digest.to_string().into_bytes());
+        let mut last = Status::aborted("the tag is being changed by others");
+        for _ in 0..TRIES {
+            let (payload, data) = (name.to_owned(), data.clone());
+            let update = UpdatePayloadRequest {
+                kind,
+                payload,
+                data: Some(data.clone()),
+                ..Default::default()
+            };
+            match self.control().update_payload(self.signed(update)).await {
+                Err(status) if status.code() == Code::NotFound => {}
+                updated => return updated.map(drop).map_err(Refusal::Managers),
+            }
+            let spec = PayloadSpec { kind, name: name.to_owned(), ..PayloadSpec::default() };
+            match self.create(spec, data).await {
+                // Somebody else has just made it.
+                Err(status) if status.code() == Code::AlreadyExists => last = status,
+                created => return created.map_err(Refusal::Managers),
+            }
+        }
+        Err(Refusal::Managers(last))
+    }
+
+    async fn create(&self, spec: PayloadSpec, data: Vec<u8>) -> Result<(), Status> {
+        let request = CreatePayloadRequest { spec: Some(spec), data };
+        self.control().create_payload(self.signed(request)).await.map(drop)
+    }
+
+    /// Takes a name away; false when there is none.
+    pub(super) async fn remove(&self, kind: PayloadKind, name: String) -> Result<bool, Refusal> {
+        let request = RemovePayloadRequest { kind: kind.into(), payload: name };
+        match self.control().remove_payload(self.signed(request)).await {
+            Err(status) if status.code() == Code::NotFound => Ok(false),
+            removed => removed.map(|_| true).map_err(Refusal::Managers),
+        }
+    }
+
+    /// Whoever has made a change sees it at once, also when another manager leads.
+    pub(super) async fn until(&self, is_so: impl Fn(&Store) -> bool) {
+        let _ = tokio::time::timeout(NEWS, self.manager.until(is_so)).await;
+    }
+
+    fn control(&self) -> ControlClient<ControlGate> {
+        ControlClient::new(self.manager.control.clone())
+    }
+
+    fn signed<T>(&self, message: T) -> Request<T> {
+        let user = match self.is_own {
+            true => self.user.name.clone(),
+            false => format!("{} (registry)", self.user.name),
+        };
+        let mut headers = HeaderMap::new();
+        let node = self.registry.shared.node.name.clone();
+        caller_identity::sign(&mut headers, &Author { user, node });
+        let mut request = Request::new(message);
+        *request.metadata_mut() = MetadataMap::from_headers(headers);
+        request
+    }
+}
+
+fn listed(list: serde_json::Value, next: Option<String>) -> Response<Body> {
+    let mut answer = answer(&list);
+    if let Some(next) = next.and_then(|next| next.parse().ok()) {
+        answer.headers_mut().insert(http::header::LINK, next);
+    }
+    answer
+}

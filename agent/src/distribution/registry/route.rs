@@ -1,0 +1,127 @@
+//! What a request is about (distribution-spec 1.1, "Endpoints"). Pure.
+
+use shoal_image::{Digest, Reference};
+use shoal_proto::spec::image_name::CLUSTER;
+
+use super::error::Refusal;
+
+/// A repository's name comes first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Route {
+    Root,
+    /// All repositories: Docker's, and no part of the specification.
+    Catalog,
+    Tags(String),
+    Manifest(String, Version),
+    Blob(String, Digest),
+    Uploads(String),
+    /// With its id.
+    Upload(String, String),
+    Referrers(String, Digest),
+}
+
+/// Which manifest of a repository.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Version {
+    Tag(String),
+    Digest(Digest),
+}
+
+impl Route {
+    /// Whether the answer has names that the request does not.
+    pub(super) fn is_list(&self) -> bool {
+        matches!(self, Self::Catalog | Self::Tags(_))
+    }
+
+    pub(super) fn read(path: &str) -> Result<Self, Refusal> {
+        let nothing = || Refusal::Path(path.chars().take(200).collect());
+        let rest = path.strip_prefix("/v2").filter(|rest| rest.is_empty() || rest.starts_with('/'));
+        let rest = rest.ok_or_else(nothing)?;
+        // The colon of a digest: some clients write it so.
+        let rest = rest.replace("%3A", ":").replace("%3a", ":");
+        let parts: Vec<&str> = rest.trim_start_matches('/').split('/').collect();
+        Ok(match parts.as_slice() {
+            [""] => Self::Root,
+            ["_catalog"] => Self::Catalog,
+            [name @ .., "tags", "list"] => Self::Tags(repository(name)?),
+            [name @ .., "blobs", "uploads"] | [name @ .., "blobs", "uploads", ""] => {
+                Self::Uploads(repository(name)?)
+            }
+            [name @ .., "blobs", "uploads", id] => {
+                Self::Upload(repository(name)?, (*id).to_owned())
+            }
+            [name @ .., "blobs", digest] => Self::Blob(repository(name)?, digest.parse()?),
+            [name @ .., "referrers", digest] => Self::Referrers(repository(name)?, digest.parse()?),
+            [name @ .., "manifests", version] => {
+                let name = repository(name)?;
+                let version = match version.contains(':') {
+                    true => Version::Digest(version.parse()?),
+                    false => Version::Tag(tag(&name, version)?),
+                };
+                Self::Manifest(name, version)
+            }
+            _ => return Err(nothing()),
+        })
+    }
+}
+
+/// The rules are those of images' names.
+fn repository(parts: &[&str]) -> Result<String, Refusal> {
+    let name = parts.join("/");
+    let reference: Reference = format!("{CLUSTER}/{name}:x").parse()?;
+    Ok(reference.repository().to_owned())
+}
+
+fn tag(repository: &str, tag: &str) -> Result<String, Refusal> {
+    let _reference: Reference = format!("{CLUSTER}/{repository}:{tag}").parse()?;
+    Ok(tag.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DIGEST: &str = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+
+    #[test]
+    fn paths_are_read_from_their_end() {
+        let digest: Digest = DIGEST.parse().unwrap();
+        let (name, text) = (|| "team/app".to_owned(), str::to_owned);
+        for (path, route) in [
+            ("/v2/", Route::Root),
+            ("/v2", Route::Root),
+            ("/v2/_catalog", Route::Catalog),
+            ("/v2/team/app/tags/list", Route::Tags(name())),
+            ("/v2/team/app/manifests/1.0", Route::Manifest(name(), Version::Tag(text("1.0")))),
+            (
+                format!("/v2/team/app/manifests/{}", DIGEST.replace(':', "%3A")).as_str(),
+                Route::Manifest(name(), Version::Digest(digest.clone())),
+            ),
+            (format!("/v2/team/app/blobs/{DIGEST}").as_str(), Route::Blob(name(), digest.clone())),
+            ("/v2/team/app/blobs/uploads/", Route::Uploads(name())),
+            ("/v2/team/app/blobs/uploads/a.b", Route::Upload(name(), text("a.b"))),
+            (format!("/v2/team/app/referrers/{DIGEST}").as_str(), Route::Referrers(name(), digest)),
+        ] {
+            assert_eq!(Route::read(path).unwrap(), route, "{path}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_name_leads_nowhere() {
+        for path in [
+            "/",
+            "/v1/",
+            "/v2x/tags/list",
+            "/v2/app",
+            "/v2/App/tags/list",
+            "/v2//tags/list",
+            "/v2/a/../b/tags/list",
+            "/v2/app/blobs/sha256:../../etc/passwd",
+            "/v2/app/blobs/sha256:abc",
+            "/v2/app/manifests/-x",
+            "/v2/app@sha256:0/manifests/x",
+        ] {
+            assert!(Route::read(path).is_err(), "{path}");
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The container engine: runs this node's service tasks, standalone containers and builds.
+//!
+//! May depend on `host`, `config` and `cluster`. Each submodule may use only those before it in
+//! this order: `node`, `container`, `task`, `standalone`, `build`.
+
+pub(crate) mod build;
+pub(crate) mod container;
+pub(crate) mod node;
+pub(crate) mod standalone;
+pub(crate) mod task;

@@ -1,0 +1,351 @@
+//! The commands of builds: containers as all others, with the same confinement, which nobody lists and of which
+//! nothing is left.
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Write};
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use oci_spec::image::ImageConfiguration;
+use oci_spec::runtime::Mount;
+use shoal_image::Platform;
+use shoal_image::build::{
+    Command, CommandError, CommandMount, MountSource, NetworkMode, Output, Runner, Running,
+};
+use shoal_network as net;
+use shoal_proto::TaskId;
+use shoal_proto::v1::{ContainerSpec, LogDriver};
+use shoal_runtime::{ConsoleEvent, ConsoleReader, ConsoleWriter, Namespace, spec};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::ssh::Relays;
+use crate::engine::container::{self, Place, StartError, Wanted};
+use crate::engine::node::Node;
+use crate::engine::standalone::Singles;
+use crate::host::identity::random_bits;
+
+/// What every command is called unless somebody says a name, so that its output does not depend on one.
+const HOSTNAME: &str = "build";
+
+fn hostname(command: &Command) -> &str {
+    if command.hostname.is_empty() { HOSTNAME } else { &command.hostname }
+}
+
+/// Runs them. Clones are one.
+#[derive(Clone)]
+pub(crate) struct Commands {
+    singles: Singles,
+    /// Those that are not over yet: one that nobody waits for any more has to be taken apart.
+    under_way: TaskTracker,
+}
+
+impl Commands {
+    pub(crate) fn new(singles: Singles) -> Self {
+        Self { singles, under_way: TaskTracker::new() }
+    }
+
+    /// Waits until nothing is left of any. No more may be begun.
+    pub(crate) async fn finish(&self) {
+        self.under_way.close();
+        self.under_way.wait().await;
+    }
+
+    fn node(&self) -> &Node {
+        self.singles.node()
+    }
+
+    /// Its start comes to its end whoever waits for it: half a container can't be taken apart.
+    async fn run_to_end(
+        self,
+        command: Command,
+        output: mpsc::Sender<Output>,
+        unwanted: CancellationToken,
+    ) -> (Command, Result<i32, CommandError>) {
+        let mut relays = Relays::default();
+        let ended = match self.start(&command, &output, &mut relays).await {
+            Ok(Started::Runs(console)) => tokio::select! {
+                ended = self.follow(&command.id, console, &output) => ended,
+                () = unwanted.cancelled() => Err(CommandError("it was stopped".to_owned())),
+            },
+            Ok(Started::Failed(code)) => Ok(code),
+            Err(error) => Err(error),
+        };
+        self.end(&command.id).await;
+        // What else it had of the host's goes while the next command runs.
+        let (singles, id) = (self.singles.clone(), command.id.clone());
+        self.under_way.spawn(async move { release(&singles, &id).await });
+        (command, ended)
+    }
+
+    /// Ends a container if it runs. From then on its files are nobody's, and no secret of its is in memory.
+    async fn end(&self, id: &str) {
+        loop {
+            let (runtime, name) = (self.node().runtime.clone(), id.to_owned());
+            let Err(error) = container::blocking(move || runtime.delete(&name)).await else {
+                break;
+            };
+            tracing::warn!(container.id = id, %error, "a build's container stays");
+            // A system call goes on after the kill, and writes to the caches that the command has.
+            if self.node().runtime.processes(id).is_empty() {
+                break;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        take_away(&self.node().payloads.task_dir(id));
+    }
+
+    async fn start(
+        &self,
+        command: &Command,
+        output: &mpsc::Sender<Output>,
+        relays: &mut Relays,
+    ) -> Result<Started, CommandError> {
+        let node = self.node();
+        let failed = |error: &dyn std::fmt::Display| CommandError(error.to_string());
+        let (address, known) = match command.network {
+            NetworkMode::Default => {
+                let lent = self.singles.lend_address(&command.id);
+                let (address, known) = lent.map_err(|error| failed(&error))?;
+                (Some(address), Some(known))
+            }
+            NetworkMode::Host | NetworkMode::None => (None, None),
+        };
+        let network = node.fabric.network();
+        let own = address.map(|address| (network, address));
+        let mut place = Place::on(hostname(command).to_owned(), own);
+        place.namespaces.network = match command.network {
+            NetworkMode::Host => Namespace::Host,
+            NetworkMode::Default | NetworkMode::None => Namespace::Private,
+        };
+        place.files = mounts(node, command, relays).map_err(|error| failed(&error))?;
+        let spec = description(command);
+        let image = ImageConfiguration::default();
+        let wanted = Wanted {
+            id: &command.id,
+            name: HOSTNAME,
+            spec: &spec,
+            image: &image,
+            place: &place,
+            console_size: (0, 0),
+        };
+        let interface = |(network, address): (&net::Network, Ipv4Addr)| net::AttachRequest {
+            network: network.clone(),
+            address,
+            mtu: None,
+            settings: net::InterfaceSettings::default(),
+        };
+        let interfaces: Vec<net::AttachRequest> = own.map(interface).into_iter().collect();
+        let attached = async {
+            if let Some(known) = known {
+                let known = known.await.map_err(|error| StartError::Setup(error.to_string()))?;
+                known.map_err(|error| StartError::Setup(error.to_string()))?;
+            }
+            Ok::<_, StartError>(node.runtime.attach(&command.id, false).await?)
+        };
+        let snapshot = command.snapshot().clone();
+        match container::start(node, &wanted, snapshot, &interfaces, attached).await {
+            Ok(started) => Ok(Started::Runs(started.held)),
+            // As a shell says that there is no such command.
+            Err(StartError::Exec { code, message }) => {
+                let _ = output.send(Output::Stderr(format!("{message}\n").into_bytes())).await;
+                Ok(Started::Failed(code))
+            }
+            Err(StartError::Setup(message)) => Err(CommandError(message)),
+        }
+    }
+
+    async fn follow(
+        &self,
+        id: &str,
+        // Its input is empty; without the other end the shim would let go.
+        (mut reader, _writer): (ConsoleReader, ConsoleWriter),
+        output: &mpsc::Sender<Output>,
+    ) -> Result<i32, CommandError> {
+        let failed = |error: &dyn std::fmt::Display| CommandError(error.to_string());
+        let exit = loop {
+            // Nobody reads any more: then nobody waits for the end either.
+            match reader.next().await.map_err(|error| failed(&error))? {
+                Some(ConsoleEvent::Stdout(bytes)) => {
+                    let _ = output.send(Output::Stdout(bytes)).await;
+                }
+                Some(ConsoleEvent::Stderr(bytes)) => {
+                    let _ = output.send(Output::Stderr(bytes)).await;
+                }
+                Some(ConsoleEvent::Exited(exit)) => break Some(exit),
+                None => {
+                    let ended = self.node().runtime.wait(id).await;
+                    break ended.map_err(|error| failed(&error))?;
+                }
+            }
+        };
+        match exit {
+            Some(exit) if exit.oom_killed => {
+                Err(CommandError("it ran out of memory, and the kernel killed it".to_owned()))
+            }
+            Some(exit) => Ok(exit.code),
+            None => Err(CommandError("nobody knows how it has ended".to_owned())),
+        }
+    }
+}
+
+/// What became of a command's start.
+enum Started {
+    Runs((ConsoleReader, ConsoleWriter)),
+    /// There is no such command, or it can't be executed.
+    Failed(i32),
+}
+
+impl Runner for Commands {
+    fn new_id(&self) -> io::Result<String> {
+        // The form of tasks' ids: what is left of one after a crash is found as theirs is.
+        let bits = random_bits().map_err(io::Error::other)?;
+        Ok(TaskId::from_random(bits).to_string())
+    }
+
+    fn runs(&self, platform: &Platform) -> bool {
+        Platform::host().rank(platform).is_some() || is_emulated(platform)
+    }
+
+    fn is_apart(&self, address: IpAddr) -> bool {
+        self.node().fabric.apart()(address)
+    }
+
+    fn mount_points(&self) -> &'static [&'static str] {
+        &shoal_runtime::MOUNT_POINTS
+    }
+
+    fn run(&self, command: Command, output: mpsc::Sender<Output>) -> Running {
+        let unwanted = CancellationToken::new();
+        let waiting = unwanted.clone().drop_guard();
+        let work = self.clone().run_to_end(command, output, unwanted);
+        let work = self.under_way.spawn(work);
+        Box::pin(async move {
+            let ended = work.await;
+            waiting.disarm();
+            ended.map_err(|error| CommandError(format!("the work ended early: {error}")))
+        })
+    }
+}
+
+async fn release(singles: &Singles, id: &str) {
+    crate::engine::task::release_run(singles.node(), id).await;
+    take_away(&singles.node().log_dir(id));
+    singles.return_address(id).await;
+}
+
+fn take_away(folder: &Path) {
+    if let Err(error) = fs::remove_dir_all(folder)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %folder.display(), %error, "can't take it away");
+    }
+}
+
+/// The kernel runs programs of other processors where somebody has told it by which program, and that is held
+/// open for containers, which don't have it (binfmt_misc(5), flag `F`).
+fn is_emulated(platform: &Platform) -> bool {
+    let name = match platform.architecture.as_str() {
+        "amd64" => "x86_64",
+        "arm64" => "aarch64",
+        "386" => "i386",
+        "ppc64le" => "ppc64le",
+        other => other,
+    };
+    let rule = Path::new("/proc/sys/fs/binfmt_misc").join(format!("qemu-{name}"));
+    let rule = fs::read_to_string(rule).unwrap_or_default();
+    let flags = rule.lines().find_map(|line| line.strip_prefix("flags:"));
+    platform.os == "linux"
+        && rule.starts_with("enabled")
+        && flags.is_some_and(|flags| flags.contains('F'))
+}
+
+fn description(command: &Command) -> ContainerSpec {
+    ContainerSpec {
+        command: command.args.clone(),
+        set_command: true,
+        env: command.env.clone(),
+        working_dir: command.working_dir.clone(),
+        user: command.user.clone(),
+        hostname: hostname(command).to_owned(),
+        network_mode: match command.network {
+            NetworkMode::Default => String::new(),
+            NetworkMode::Host => "host".to_owned(),
+            NetworkMode::None => "none".to_owned(),
+        },
+        // What some programs do in a user namespace, they can't do with all rights.
+        userns_mode: if command.is_insecure { "host".to_owned() } else { String::new() },
+        privileged: command.is_insecure,
+        extra_hosts: command.extra_hosts.clone(),
+        shm_size_bytes: i64::try_from(command.shm_size).unwrap_or(i64::MAX),
+        ulimits: command.ulimits.clone(),
+        log: Some(LogDriver { name: "none".to_owned(), ..LogDriver::default() }),
+        ..ContainerSpec::default()
+    }
+}
+
+fn mounts(node: &Node, command: &Command, relays: &mut Relays) -> Result<Vec<Mount>, String> {
+    let mounts = command.mounts.iter().enumerate();
+    mounts.map(|(number, mount)| build(node, &command.id, number, mount, relays)).collect()
+}
+
+fn build(
+    node: &Node,
+    id: &str,
+    number: usize,
+    mount: &CommandMount,
+    relays: &mut Relays,
+) -> Result<Mount, String> {
+    let target = Path::new(&mount.target);
+    let built = match &mount.source {
+        MountSource::Folder { path, is_writable } => {
+            let access = if *is_writable { "rw" } else { "ro" };
+            spec::mount("bind", path, target, &["rbind", "rprivate", "idmap", access])
+        }
+        MountSource::Layers { folders, part, writes } => {
+            let writes = writes.as_ref().map(|(upper, work)| (upper.as_path(), work.as_path()));
+            spec::layers_with(HOSTNAME, folders, part, target, writes)
+        }
+        MountSource::Memory { size } => {
+            let size = format!("size={size}");
+            let options = ["nosuid", "nodev", "noexec", "rw", size.as_str()];
+            let length = if size == "size=0" { options.len() - 1 } else { options.len() };
+            spec::mount("tmpfs", Path::new("tmpfs"), target, &options[..length])
+        }
+        MountSource::File { data, mode, owner } => {
+            let dir = node.payloads.task_dir(id);
+            let path = write(&dir, number, data, *mode, *owner);
+            let path = path.map_err(|error| format!("{}: {error}", dir.display()))?;
+            spec::mount("bind", &path, target, &["bind", "rprivate", "idmap", "ro"])
+        }
+        MountSource::Socket { to, mode, owner } => {
+            let dir = node.payloads.task_dir(id);
+            let own = dir.join(format!("socket-{number}"));
+            let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+            let made = made.and_then(|()| relays.lead(&own, to, *mode, *owner));
+            made.map_err(|error| format!("the ssh agent: {error}"))?;
+            spec::mount("bind", &own, target, &["bind", "rprivate", "idmap", "ro"])
+        }
+    };
+    built.map_err(|error| error.to_string())
+}
+
+/// In the tmpfs that secrets are in, for as long as the command runs.
+fn write(
+    dir: &Path,
+    number: usize,
+    data: &[u8],
+    mode: u32,
+    (user, group): (u32, u32),
+) -> io::Result<PathBuf> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let path = dir.join(format!("file-{number}"));
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+    file.write_all(data)?;
+    chown(&path, Some(user), Some(group))?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
+    Ok(path)
+}

@@ -1,0 +1,43 @@
+//! Containers, whoever wants them: from one description ([`shoal_proto::v1::ContainerSpec`]) and an
+//! image to what the runtime is asked for, and from there to one that runs, and that has ended.
+//! Single containers and tasks differ in who decides when that is, and in where their addresses and
+//! ports come from.
+
+mod cdi;
+mod commit;
+mod devices;
+pub(crate) mod etc_files;
+pub(crate) mod health;
+pub(crate) mod hook;
+pub(crate) mod images;
+mod limits;
+mod log;
+mod mount_sources;
+mod mounts;
+mod namespaces;
+mod remove;
+mod runtime_request;
+mod security;
+pub(crate) mod signal;
+mod start;
+mod stop;
+mod userns;
+
+pub(crate) use commit::configuration as committed;
+pub(crate) use limits::limit;
+pub(crate) use mount_sources::origins;
+pub(crate) use mounts::{
+    clean, make_volumes, provide_volumes, rootfs, stopped_files, volume, wanted,
+};
+pub(crate) use namespaces::{UnknownMode, namespaces};
+pub(crate) use remove::remove_layer;
+pub(crate) use runtime_request::{
+    Place, Wanted, check, command, hostname, links, renew_files, short, uts_name,
+};
+pub(crate) use start::{StartError, attach, blocking, may_run, start, state};
+pub(crate) use stop::{grace, kill, killed, longest_stop, send_signal, stop, stop_signal};
+pub(crate) use userns::{Users, ids};
+
+/// The exit code, as Docker has it, of a container of which nobody knows how it has ended: its host restarted, or
+/// its shim was killed. It counts as a failure.
+pub(crate) const UNKNOWN_END: i32 = 255;

@@ -1,0 +1,142 @@
+//! Devices of the host's that a container has. The path of each is walked once: it may lie where a container writes.
+
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FileType, Stat, fstat, major, minor};
+use shoal_files::way::Way;
+use shoal_files::{Folder, Walk, kind};
+use shoal_proto::v1::{self, ContainerSpec};
+use shoal_runtime::spec::Device;
+
+use super::cdi::DeviceNode;
+use super::mount_sources::Sources;
+
+const READ_WRITE_MAKE: &str = "rwm";
+
+/// Those that it asks for, those that vendors' descriptions add, and all where it is privileged.
+///
+/// # Errors
+/// One is not there, or can't be had so.
+pub(super) fn of(
+    spec: &ContainerSpec,
+    described: &[DeviceNode],
+    sources: &Sources<'_>,
+) -> Result<Vec<Device>, String> {
+    let described = described.iter().map(|node| v1::Device {
+        host_path: if node.host_path.is_empty() { &node.path } else { &node.host_path }.clone(),
+        container_path: node.path.clone(),
+        access: node.permissions.clone(),
+    });
+    let all =
+        spec.privileged.then(|| v1::Device { host_path: "/dev".into(), ..Default::default() });
+    let mut devices = Vec::new();
+    for wanted in spec.devices.iter().cloned().chain(described).chain(all) {
+        let source = sources.at(Path::new(&wanted.host_path));
+        let source = source.map_err(|words| format!("device: {words}"))?;
+        devices.extend(one_or_folder(&wanted, &source)?);
+    }
+    Ok(devices)
+}
+
+/// The major and the minor number of the device at a path.
+pub(super) fn number(path: &Path) -> Result<(i64, i64), String> {
+    let found = rustix::fs::stat(path).map_err(std::io::Error::from);
+    let found = found.map_err(|error| format!("device {}: {error}", path.display()))?;
+    let device = device(&found, PathBuf::new(), "");
+    Ok(device.ok_or_else(|| format!("{} is no device", path.display()))?.number)
+}
+
+/// A device; or all that a folder has, such as /dev/snd.
+fn one_or_folder(wanted: &v1::Device, source: &Way) -> Result<Vec<Device>, String> {
+    let path = &wanted.host_path;
+    let failed = |error: std::io::Error| format!("device {path}: {error}");
+    let opened = source.open().map_err(failed)?;
+    let found = fstat(&opened).map_err(|error| failed(error.into()))?;
+    let (place, access) = inside(wanted)?;
+    if kind(&found) != FileType::Directory {
+        let device = device(&found, place, &access);
+        return Ok(vec![device.ok_or_else(|| format!("{path} is no device"))?]);
+    }
+    let all = below(&opened, Path::new(path)).map_err(failed)?.into_iter();
+    let devices: Vec<Device> =
+        all.filter_map(|(below, found)| device(&found, place.join(below), &access)).collect();
+    match devices.is_empty() {
+        true => Err(format!("{path} has no devices")),
+        false => Ok(devices),
+    }
+}
+
+/// Where it is to be in the container, and who may do what with it there.
+fn inside(wanted: &v1::Device) -> Result<(PathBuf, String), String> {
+    let place = match wanted.container_path.as_str() {
+        "" => PathBuf::from(&wanted.host_path),
+        place => PathBuf::from(place),
+    };
+    if !place.is_absolute() {
+        return Err(format!("device path {} is not absolute", place.display()));
+    }
+    let access = if wanted.access.is_empty() { READ_WRITE_MAKE } else { &wanted.access };
+    if access.chars().any(|right| !READ_WRITE_MAKE.contains(right)) {
+        return Err(format!("device access {access:?} is not of r, w and m"));
+    }
+    Ok((place, access.to_owned()))
+}
+
+/// The same as a file of the host's is; none when that is no device.
+fn device(found: &Stat, path: PathBuf, access: &str) -> Option<Device> {
+    is_device(found).then(|| Device {
+        path,
+        block: kind(found) == FileType::BlockDevice,
+        number: (major(found.st_rdev).into(), minor(found.st_rdev).into()),
+        mode: found.st_mode & 0o777,
+        owner: (found.st_uid, found.st_gid),
+        access: access.to_owned(),
+    })
+}
+
+fn is_device(found: &Stat) -> bool {
+    matches!(kind(found), FileType::BlockDevice | FileType::CharacterDevice)
+}
+
+/// Every device below the folder that was opened at `path`, by no link. Terminals and what is mounted in /dev are the
+/// container's own.
+fn below(folder: &OwnedFd, path: &Path) -> std::io::Result<Vec<(PathBuf, Stat)>> {
+    let own = ["pts", "shm", "fd", "mqueue"].map(|name| Path::new("/dev").join(name));
+    let folder = Folder::at(Path::new(&format!("/proc/self/fd/{}", folder.as_raw_fd())))?;
+    let mut walk = Walk::new(&folder);
+    let mut devices = Vec::new();
+    while let Some(entry) = walk.next().transpose() {
+        // A folder that can't be read keeps nobody from the rest.
+        let Ok(entry) = entry else { continue };
+        if own.contains(&path.join(&entry.path)) {
+            walk.leave();
+        } else if is_device(&entry.found) && entry.name != "console" {
+            devices.push((entry.path, entry.found));
+        }
+    }
+    Ok(devices)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(host_path: &str, container_path: &str) -> Result<Vec<Device>, String> {
+        let source = Way::of(Path::new(host_path)).unwrap();
+        let (host_path, container_path) = (host_path.to_owned(), container_path.to_owned());
+        one_or_folder(&v1::Device { host_path, container_path, access: "r".to_owned() }, &source)
+    }
+
+    #[test]
+    fn a_folder_is_for_all_devices_in_it() {
+        let all = found("/dev", "/other").unwrap();
+        let null = all.iter().find(|device| device.path == Path::new("/other/null")).unwrap();
+        assert_eq!((null.number, null.access.as_str()), ((1, 3), "r"));
+        assert_eq!(found("/dev/null", "").unwrap()[0].path, Path::new("/dev/null"));
+        for (host_path, container_path) in [("/proc/self/ns", ""), ("/dev", "x"), ("/nowhere", "")]
+        {
+            assert!(found(host_path, container_path).is_err(), "{host_path}");
+        }
+    }
+}

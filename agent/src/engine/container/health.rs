@@ -1,0 +1,312 @@
+//! Health checks, as Docker runs them: a command in the container at an interval; so many failures
+//! in a row make it unhealthy; failures in the start period don't count.
+
+use std::pin::pin;
+use std::time::{Duration, SystemTime};
+
+use shoal_image::HealthCheck;
+use shoal_proto::api::time::{std_duration, timestamp};
+use shoal_proto::v1::{ContainerSpec, HealthResult};
+use shoal_runtime::ExecRequest;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::engine::node::Node;
+
+const INTERVAL: Duration = Duration::from_secs(30);
+const START_INTERVAL: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RETRIES: u32 = 3;
+/// Between the first checks of a container that is not healthy yet; doubles with each.
+const EARLY: Duration = Duration::from_millis(100);
+/// Between two checks at the least, where the image alone asks for less: part of their work is the agent's, beyond all limits.
+const IMAGES_SHORTEST: Duration = Duration::from_millis(250);
+/// Between two reports of checks that fail.
+const QUIET: Duration = Duration::from_secs(1);
+/// Between two looks at whether a container is paused.
+const GLANCE: Duration = Duration::from_millis(100);
+/// Docker keeps as much of a check's output.
+const MAX_OUTPUT: usize = 4096;
+
+/// What to run and how often.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Check {
+    args: Vec<String>,
+    interval: Duration,
+    timeout: Duration,
+    start_period: Duration,
+    start_interval: Duration,
+    retries: u32,
+}
+
+/// A change of mind.
+pub(crate) enum Verdict {
+    Healthy,
+    /// Not healthy yet, with the last check's output: one that was not told before, and at the most
+    /// one a second.
+    NotYet(String),
+    /// With the last check's output.
+    Unhealthy(String),
+}
+
+impl Check {
+    /// The service's check, with what it leaves open from the image's; none when there is none.
+    pub(crate) fn of(spec: &ContainerSpec, image: Option<&HealthCheck>) -> Option<Self> {
+        let check = spec.healthcheck.clone().unwrap_or_default();
+        let image = image.cloned().unwrap_or_default();
+        let test = if check.test.is_empty() { &image.test } else { &check.test };
+        let args = match &test[..] {
+            [kind, args @ ..] if kind == "CMD" && !args.is_empty() => args.to_vec(),
+            // Words behind the line are its $0, $1 and on, as with Docker.
+            [kind, line @ ..] if kind == "CMD-SHELL" && !line.is_empty() => {
+                [&["/bin/sh".to_owned(), "-c".to_owned()][..], line].concat()
+            }
+            _ => return None,
+        };
+        let or = |own: &Option<shoal_proto::ProtoDuration>, image: Duration, default| {
+            let own = own.as_ref().map(std_duration);
+            let set = own.into_iter().chain([image]).find(|set| !set.is_zero());
+            set.unwrap_or(default)
+        };
+        let paced =
+            |asked: Duration| if asked.is_zero() { asked } else { asked.max(IMAGES_SHORTEST) };
+        let retries = [check.retries, image.retries].into_iter().find(|retries| *retries > 0);
+        Some(Self {
+            args,
+            interval: or(&check.interval, paced(image.interval), INTERVAL),
+            timeout: or(&check.timeout, image.timeout, TIMEOUT),
+            start_period: or(&check.start_period, image.start_period, Duration::ZERO),
+            start_interval: or(&check.start_interval, paced(image.start_interval), START_INTERVAL),
+            retries: retries.unwrap_or(RETRIES),
+        })
+    }
+
+    /// Whether a failure is one. Docker's first check comes after an interval: those before it are only there to
+    /// find early what is up early, and a program needs a moment to open its port.
+    fn counts(&self, elapsed: Duration, was_healthy: bool) -> bool {
+        was_healthy || elapsed >= self.interval.max(self.start_period)
+    }
+
+    /// Until the next check, with one when the first interval is over. `early`: for those before it.
+    fn pause(&self, elapsed: Duration, was_healthy: bool, early: Duration) -> Duration {
+        if was_healthy {
+            return self.interval;
+        }
+        let usual = match elapsed < self.start_period {
+            true => self.start_interval.min(self.interval),
+            false => self.interval,
+        };
+        match self.interval.saturating_sub(elapsed) {
+            Duration::ZERO => usual,
+            rest => early.min(rest).min(usual),
+        }
+    }
+}
+
+/// What was last told of checks that fail.
+#[derive(Default)]
+struct Told {
+    text: String,
+    at: Option<Instant>,
+}
+
+impl Told {
+    /// Whether it is to be told. What comes too soon is left to the checks that follow.
+    fn is_news(&mut self, output: &str, now: Instant) -> bool {
+        let too_soon = self.at.is_some_and(|at| now.duration_since(at) < QUIET);
+        if too_soon || (self.at.is_some() && self.text == output) {
+            return false;
+        }
+        self.text = output.to_owned();
+        self.at = Some(now);
+        true
+    }
+}
+
+/// Checks until nobody listens any more. The first check comes at
+/// once: a service that is up early is in use early.
+pub(crate) async fn run(node: Node, id: String, check: Check, verdicts: mpsc::Sender<Verdict>) {
+    node.checks.forget(&id);
+    let started = Instant::now();
+    let mut was_healthy = false;
+    let mut failures = 0;
+    let mut early = EARLY;
+    let mut told = Told::default();
+    loop {
+        match probe(&node, &id, &check).await {
+            Ok(()) => {
+                failures = 0;
+                if !was_healthy && verdicts.send(Verdict::Healthy).await.is_err() {
+                    return;
+                }
+                was_healthy = true;
+            }
+            Err(output) => {
+                failures += u32::from(check.counts(started.elapsed(), was_healthy));
+                if !was_healthy
+                    && failures < check.retries
+                    && told.is_news(&output, Instant::now())
+                    && verdicts.send(Verdict::NotYet(output.clone())).await.is_err()
+                {
+                    return;
+                }
+                // Each one tells, with what the check said last; most listeners hear one only.
+                if failures >= check.retries {
+                    was_healthy = false;
+                    if verdicts.send(Verdict::Unhealthy(output)).await.is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+        // Each verdict is written to the disk, however short the interval is.
+        let least = if failures >= check.retries { QUIET } else { Duration::ZERO };
+        tokio::time::sleep(check.pause(started.elapsed(), was_healthy, early).max(least)).await;
+        early = early.saturating_mul(2);
+    }
+}
+
+async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), String> {
+    let (started_at, said) = loop {
+        until_paused(node, id, false).await;
+        let started_at = Some(timestamp(SystemTime::now()));
+        let mut asking = pin!(ask(node, id, check));
+        tokio::select! {
+            said = &mut asking => break (started_at, said),
+            // Who was made to stand still, as for a commit, is not ill for being late.
+            () = until_paused(node, id, true) => drop(asking.await),
+        }
+    };
+    let (exit_code, output) = match &said {
+        Ok((exit_code, output)) => (*exit_code, output.clone()),
+        Err(words) => (-1, words.clone()),
+    };
+    let finished_at = Some(timestamp(SystemTime::now()));
+    node.checks.add(id, HealthResult { started_at, finished_at, exit_code, output });
+    match said? {
+        (0, _) => Ok(()),
+        (code, output) => Err(failure(code, &output)),
+    }
+}
+
+async fn until_paused(node: &Node, id: &str, is_paused: bool) {
+    while node.runtime.is_paused(id) != is_paused {
+        tokio::time::sleep(GLANCE).await;
+    }
+}
+
+/// The exit code, and what it has written.
+async fn ask(node: &Node, id: &str, check: &Check) -> Result<(i32, String), String> {
+    let request = ExecRequest {
+        args: check.args.clone(),
+        timeout_ms: check.timeout.as_millis().try_into().unwrap_or(u64::MAX),
+        max_output: MAX_OUTPUT,
+        ..ExecRequest::default()
+    };
+    let result = loop {
+        let (runtime, id, request) = (node.runtime.clone(), id.to_owned(), request.clone());
+        match tokio::task::spawn_blocking(move || runtime.exec(&id, &request)).await {
+            // That the agent has no descriptor to ask by says nothing of the container.
+            Ok(Err(shoal_runtime::RuntimeError::Shim { source, .. }))
+                if source.raw_os_error() == Some(nix::errno::Errno::EMFILE as i32) =>
+            {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            result => break result,
+        }
+    };
+    match result {
+        Ok(Ok(result)) if result.timed_out => Err(format!("no answer within {:?}", check.timeout)),
+        Ok(Ok(result)) => {
+            Ok((result.exit_code, String::from_utf8_lossy(&result.output).into_owned()))
+        }
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// How a command in the container has failed, in words.
+pub(super) fn failure(code: i32, output: &str) -> String {
+    match output.trim() {
+        "" => format!("exit code {code}"),
+        output => format!("exit code {code}: {output}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_is_not_checked_without_a_pause() {
+        let (test, interval) = (vec!["CMD".into(), "true".into()], Duration::from_nanos(1));
+        let image = HealthCheck { test, interval, ..HealthCheck::default() };
+        let check = Check::of(&ContainerSpec::default(), Some(&image)).unwrap();
+        assert_eq!((check.interval, check.start_interval), (IMAGES_SHORTEST, START_INTERVAL));
+    }
+
+    #[test]
+    fn failures_count_from_when_dockers_first_check_would_come() {
+        for (interval, start_period, expected) in
+            [(30, 0, [30, 60, 90]), (1, 0, [1, 2, 3]), (10, 25, [25, 35, 45])]
+        {
+            let check = Check {
+                args: Vec::new(),
+                interval: Duration::from_secs(interval),
+                timeout: TIMEOUT,
+                start_period: Duration::from_secs(start_period),
+                start_interval: START_INTERVAL,
+                retries: RETRIES,
+            };
+            let (mut elapsed, mut early, mut counted) = (Duration::ZERO, EARLY, Vec::new());
+            while counted.len() < 3 {
+                if check.counts(elapsed, false) {
+                    counted.push(elapsed.as_secs());
+                }
+                elapsed += check.pause(elapsed, false, early);
+                early *= 2;
+            }
+            assert_eq!(counted, expected, "interval {interval}, start period {start_period}");
+        }
+    }
+
+    #[test]
+    fn the_shell_runs_the_first_word_with_those_behind_it_as_its_arguments() {
+        for (test, expected) in [
+            ("CMD,a,b", "a,b"),
+            ("CMD-SHELL,a b", "/bin/sh,-c,a b"),
+            ("CMD-SHELL,pg_isready,-U,web", "/bin/sh,-c,pg_isready,-U,web"),
+            ("CMD-SHELL", ""),
+            ("NONE", ""),
+        ] {
+            let words = test.split(',').map(str::to_owned).collect();
+            let healthcheck = shoal_proto::v1::HealthCheck { test: words, ..Default::default() };
+            let spec = ContainerSpec { healthcheck: Some(healthcheck), ..Default::default() };
+            let check = Check::of(&spec, None);
+            assert_eq!(check.map_or_else(String::new, |check| check.args.join(",")), expected);
+        }
+    }
+
+    #[test]
+    fn a_check_that_says_nothing_is_told_by_its_code() {
+        assert_eq!(failure(1, "refused\n"), "exit code 1: refused");
+        assert_eq!(failure(1, " \n"), "exit code 1");
+    }
+
+    #[test]
+    fn a_failing_check_is_told_when_it_says_something_else_and_once_a_second() {
+        let mut told = Told::default();
+        let start = Instant::now();
+        for (output, milliseconds, expected) in [
+            ("exit code 1: refused", 0, true),
+            ("exit code 1: refused", 100, false),
+            ("exit code 1: starting", 300, false),
+            ("exit code 1: starting", 1500, true),
+            ("exit code 1: starting", 9000, false),
+            ("exit code 1: refused", 9100, true),
+        ] {
+            let now = start + Duration::from_millis(milliseconds);
+            assert_eq!(told.is_news(output, now), expected, "{output} at {milliseconds}");
+        }
+    }
+}

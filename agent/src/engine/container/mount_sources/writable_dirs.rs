@@ -1,0 +1,115 @@
+//! What a container's mounts add to the node's list (docs/decisions/0034).
+
+use std::path::{Path, PathBuf};
+
+use shoal_files::prior_links;
+use shoal_files::shared::is_hosts_own;
+use shoal_files::way::Way;
+use shoal_files::written::Written;
+use shoal_proto::v1::Mount;
+
+use super::{Sources, other_places, pair, takes_links};
+use crate::engine::container::mounts::{clean, volume};
+
+impl Sources<'_> {
+    /// Adds to the node's list the folders in which it can leave links, as far as they are there, with the links that they have so
+    /// far; and where links have led the sources that were asked for.
+    ///
+    /// # Errors
+    /// There is no room for that.
+    pub(in crate::engine::container) fn list(&self, container: &str) -> Result<(), String> {
+        // All are judged before its own covers count. One that is refused is so again when it is mounted.
+        for mount in self.all {
+            let name = volume(&self.node.volumes, container, mount);
+            let own = || name.map(|name| self.node.volumes.path(&name));
+            let files = self.find(mount).ok().flatten().map(|way| way.place).or_else(own);
+            if let Some(files) = files.filter(|_| !mount.subpath.is_empty()) {
+                let _ = self.part(mount, &files);
+                self.keep_inner_links(&files);
+            }
+        }
+        let mut written = self.written(container);
+        written.sources = self.allowed.take();
+        // What a volume of the agent's has at first is of a backup, and so a container's.
+        let own = self.node.data_dir.canonicalize().unwrap_or_default();
+        let is_new = |folder: &&PathBuf| {
+            !folder.starts_with(&own)
+                && !self.node.written.ask(|list| list.folders.contains(*folder))
+        };
+        let links =
+            written.folders.iter().filter(is_new).flat_map(|folder| prior_links::of(folder));
+        written.prior_links = links.filter_map(|link| pair(&link.path, &link.target)).collect();
+        let listed = self.node.written.add(&written);
+        listed.map_err(|error| format!("can't note the folders that it writes to: {error}"))
+    }
+
+    /// A volume is guarded as a whole once a part of it is mounted. The links near its top that may be followed until then still name parts.
+    fn keep_inner_links(&self, files: &Path) {
+        let is_open = |top: &PathBuf| !self.node.written.ask(|list| list.guarded.contains(top));
+        let Some(top) = files.canonicalize().ok().filter(is_open) else { return };
+        for link in prior_links::of(&top) {
+            if let Some(way) = Way::of(&link.path).ok().filter(|way| way.place.starts_with(&top)) {
+                self.against_others(&link.path, &way);
+            }
+        }
+    }
+
+    fn written(&self, container: &str) -> Written {
+        let volumes = &self.node.volumes;
+        let mut written = Written::default();
+        for mount in self.all.iter().filter(|one| takes_links(one)) {
+            let Ok(of_host) = self.find(mount) else { continue };
+            // No file names the folder of an anonymous one, and an image may have a thousand.
+            if of_host.is_none() && mount.source.is_empty() {
+                continue;
+            }
+            let mut parts = self.guarded_parts(mount);
+            let name = volume(volumes, container, mount);
+            let is_of_host =
+                || of_host.is_some() || name.as_ref().is_some_and(|name| volumes.is_of_host(name));
+            // It is kept from all that its root may not read.
+            parts.extend((self.has_own_users && is_of_host()).then(PathBuf::new));
+            let below = PathBuf::from(&mount.subpath);
+            let real = |folder: &PathBuf| folder.canonicalize().ok();
+            let real: Vec<PathBuf> = match (of_host, name) {
+                (Some(way), _) if way.is_magic => real(&way.place).into_iter().collect(),
+                (Some(way), _) => way.open().map(|_| way.place).into_iter().collect(),
+                (None, Some(name)) => volumes.folders_of(&name).iter().filter_map(real).collect(),
+                (None, None) => Vec::new(),
+            };
+            let real = real.into_iter().flat_map(|folder| self.with_inner(folder, &below, mount));
+            let (files, real): (Vec<_>, Vec<_>) = real.partition(|path| path.is_file());
+            written.files.extend(files.iter().flat_map(|file| self.host.other_places(file)));
+            written.files.extend(files);
+            // A part of an overlay's upper folder is made by the first write.
+            let is_folder = |path: &Path| path.is_dir() || !path.exists();
+            for folder in
+                real.into_iter().filter(|folder| is_folder(folder) && !is_hosts_own(folder))
+            {
+                written.guarded.extend(parts.iter().map(|part| place_in(&folder, part)));
+                let others = other_places(&self.host, &folder);
+                written.guarded.extend(others.iter().filter(|_| !parts.is_empty()).cloned());
+                written.folders.extend(others.into_iter().chain([folder]));
+            }
+        }
+        written
+    }
+
+    /// A folder, and those in it that a mount is really of. Who reads the list may trust the outer one: it is his project.
+    fn with_inner(&self, folder: PathBuf, below: &Path, mount: &Mount) -> Vec<PathBuf> {
+        let inner = place_in(&folder, below);
+        let mounts = self.host.entries().iter().filter(|_| mount.recursive == "writable");
+        let places = mounts.map(|one| one.place.clone()).filter(|one| one.starts_with(&inner));
+        let mut all: Vec<PathBuf> = places.collect();
+        all.extend([inner, folder]);
+        all.dedup();
+        all
+    }
+}
+
+/// Where a mount at a part of a folder lands. A link that leads out of it here may lead to any part in a container.
+fn place_in(folder: &Path, part: &Path) -> PathBuf {
+    let path = clean(&folder.join(part));
+    let place = path.canonicalize().unwrap_or(path);
+    if place.starts_with(folder) { place } else { folder.to_owned() }
+}

@@ -1,0 +1,447 @@
+//! Mounts of a configuration, as the runtime takes them.
+
+use std::collections::BTreeMap;
+use std::os::fd::AsRawFd;
+use std::path::{Component, Path, PathBuf};
+
+use oci_spec::image::ImageConfiguration;
+use oci_spec::runtime::Mount as OciMount;
+use rustix::fs::FileType;
+use shoal_files::MAX_PATH;
+use shoal_files::excerpt::excerpt;
+use shoal_files::{Folder, device, kind, split};
+use shoal_image::{Snapshot, remove_tree};
+use shoal_proto::spec::host_path::names_file;
+use shoal_proto::spec::tmpfs;
+use shoal_proto::v1::{ContainerSpec, Mount, MountType};
+use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
+
+use super::images;
+use super::mount_sources::{Sources, plain};
+use crate::engine::node::{Node, Volumes};
+use crate::engine::task::payloads;
+
+/// Without `.` and `..`, as the words say and whatever the links in the image.
+pub(crate) fn clean(path: &Path) -> PathBuf {
+    let mut cleaned = PathBuf::from("/");
+    for part in path.components() {
+        match part {
+            Component::Normal(name) => cleaned.push(name),
+            Component::ParentDir => drop(cleaned.pop()),
+            Component::Prefix(_) | Component::RootDir | Component::CurDir => {}
+        }
+    }
+    cleaned
+}
+
+/// All that is mounted for a container: what it asks for, and a volume of its own for each VOLUME of
+/// its image where it asks for nothing. Targets are clean, and what is mounted below another comes
+/// after it.
+///
+/// # Errors
+/// A target can't be one, or is there twice.
+pub(crate) fn wanted(
+    spec: &ContainerSpec,
+    image: &ImageConfiguration,
+) -> Result<Vec<Mount>, String> {
+    let mut mounts: BTreeMap<PathBuf, Mount> = BTreeMap::new();
+    for mount in &spec.mounts {
+        let target = target(&mount.target)?;
+        if mounts.contains_key(&target) {
+            return Err(format!("two mounts at {}", target.display()));
+        }
+        mounts.insert(target, mount.clone());
+    }
+    let volumes = image.config().as_ref().and_then(|own| own.volumes().clone());
+    for text in volumes.unwrap_or_default() {
+        let target = target(&text).map_err(|error| format!("the image's volume: {error}"))?;
+        mounts.entry(target).or_default();
+    }
+    let mut mounts: Vec<(PathBuf, Mount)> = mounts.into_iter().collect();
+    mounts.sort_by_key(|(target, _)| target.components().count());
+    let placed = |(target, mount): (PathBuf, Mount)| {
+        let target = target.to_string_lossy().into_owned();
+        Mount { target, ..mount }
+    };
+    Ok(mounts.into_iter().map(placed).collect())
+}
+
+fn target(text: &str) -> Result<PathBuf, String> {
+    if !text.starts_with('/') || text.contains('\0') {
+        return Err(format!("mount target {:?} is not an absolute path", excerpt(text)));
+    }
+    match clean(Path::new(text)) {
+        target if target == Path::new("/") => {
+            Err(format!("mount target {:?} is the root itself", excerpt(text)))
+        }
+        target if target.as_os_str().len() > MAX_PATH => {
+            Err(format!("mount target {:?} is longer than a path can be", excerpt(text)))
+        }
+        target => Ok(target),
+    }
+}
+
+/// The volume that the mount is of; none when it is of none.
+pub(crate) fn volume(volumes: &Volumes, container: &str, mount: &Mount) -> Option<String> {
+    match (mount.r#type(), mount.source.as_str()) {
+        (MountType::Volume, "") => Some(volumes.own_at(container, &mount.target)),
+        (MountType::Volume, name) => Some(name.to_owned()),
+        (MountType::Bind | MountType::Tmpfs | MountType::Image, _) => None,
+    }
+}
+
+/// A container's files, as the runtime mounts them.
+pub(crate) fn rootfs(snapshot: Snapshot) -> Rootfs {
+    let Snapshot { lower, upper, work, is_volatile } = snapshot;
+    Rootfs::Overlay { lower, upper, work, is_volatile }
+}
+
+/// Makes the volumes that are not there, mounts those whose files are elsewhere until the holder releases them,
+/// and finishes what was begun with them. Those of a new container that are empty get what its image has at
+/// their places, also where it may only read them.
+pub(crate) async fn provide_volumes(
+    node: &Node,
+    (id, holder): (&str, &str),
+    spec: &ContainerSpec,
+    image: &ImageConfiguration,
+    rootfs: Rootfs,
+    is_new: bool,
+) -> Result<(), String> {
+    let all = wanted(spec, image)?;
+    if all.iter().all(|mount| mount.r#type() != MountType::Volume) {
+        return Ok(());
+    }
+    let has_own_users = has_own_users(node, spec);
+    let (node, id, holder) = (node.clone(), id.to_owned(), holder.to_owned());
+    let spec = spec.clone();
+    let provide = move || {
+        let volumes =
+            all.iter().filter_map(|mount| Some((mount, volume(&node.volumes, &id, mount)?)));
+        let volumes = volumes.map(|(mount, name)| {
+            let files = node.volumes.provide(&name, mount, &holder);
+            Ok((mount, files.map_err(|error| error.to_string())?, name))
+        });
+        let volumes = volumes.collect::<Result<Vec<_>, String>>()?;
+        let sources = Sources::of(&node, &id, &all, &spec)?;
+        sources.list(&id)?;
+        let mut held = Vec::new();
+        let provided = volumes.into_iter().map(|(mount, mut files, name)| {
+            // What is filled is what is mounted.
+            if let Some(source) = sources.find(mount)? {
+                let opened = source.open().map_err(|error| format!("volume {name}: {error}"))?;
+                files = format!("/proc/self/fd/{}", opened.as_raw_fd()).into();
+                held.push(opened);
+            }
+            let source = node.volumes.source(&name).map_err(|error| error.to_string())?;
+            let noted = node.volumes.note_user(&name, &id, mount);
+            noted.map_err(|error| format!("volume {name}: {error}"))?;
+            if source.is_read_only() {
+                return Ok(None);
+            }
+            let filling = match is_new {
+                // What is a part of one is there already.
+                _ if mount.no_copy || !mount.subpath.is_empty() => Filling::Never,
+                // What its root is to own would be the host's root's.
+                _ if has_own_users && node.volumes.is_of_host(&name) => Filling::Never,
+                true => Filling::New,
+                false => Filling::Begun,
+            };
+            let (notes, target) = (node.volumes.folder(&name), PathBuf::from(&mount.target));
+            let is_private = source.is_private();
+            Ok::<_, String>(Some(VolumeFiles { files, notes, target, filling, is_private }))
+        });
+        let provided = provided.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
+        let filled = node.runtime.fill_volumes(&rootfs, &provided, remove_tree);
+        filled.map_err(|error| error.to_string())
+    };
+    let provided = tokio::task::spawn_blocking(provide).await;
+    provided.unwrap_or_else(|error| Err(format!("the work ended early: {error}")))
+}
+
+/// Whether the container's root is nobody on the host.
+pub(super) fn has_own_users(node: &Node, spec: &ContainerSpec) -> bool {
+    matches!(node.users.range(spec), Ok(Some(_)))
+}
+
+/// Makes the volumes of a new container. As in Docker they are filled then, not when it starts: what somebody
+/// has emptied since stays empty.
+pub(crate) async fn make_volumes(
+    node: &Node,
+    id: &str,
+    spec: &ContainerSpec,
+    image: &ImageConfiguration,
+    snapshot: &Snapshot,
+) -> Result<(), String> {
+    for mount in wanted(spec, image)? {
+        let is_missing = mount.r#type() == MountType::Bind && !Path::new(&mount.source).exists();
+        if is_missing && is_file(snapshot, &mount.target) {
+            let Mount { source, target, .. } = &mount;
+            return Err(format!(
+                "bind mount: {source} does not exist on this node, and {target} is a file in the image"
+            ));
+        }
+    }
+    provide_volumes(node, (id, id), spec, image, rootfs(snapshot.clone()), true).await
+}
+
+/// Whether the image has a file at a path, as far as that can be told without following links: those of an image would
+/// lead to the host's files.
+fn is_file(snapshot: &Snapshot, target: &str) -> bool {
+    let (folder, name) = split(Path::new(target.trim_start_matches('/')));
+    let look = |layer: &PathBuf| Folder::at(layer)?.plain(folder)?.look(name);
+    let found = snapshot.lower.iter().find_map(|layer| look(layer).ok());
+    found.is_some_and(|found| kind(&found) == FileType::RegularFile)
+}
+
+/// What a container that does not run shows of its files: its layers, its volumes and what it has of the
+/// host's, as it does when it runs. Other images are mounted for a run alone.
+pub(crate) fn stopped_files(
+    node: &Node,
+    id: &str,
+    spec: &ContainerSpec,
+    image: &ImageConfiguration,
+    rootfs: Rootfs,
+) -> Result<StoppedFiles, String> {
+    let all = wanted(spec, image)?;
+    let lasts = |mount: &Mount| !matches!(mount.r#type(), MountType::Tmpfs | MountType::Image);
+    let kept = all.iter().filter_map(|mount| {
+        if lasts(mount) {
+            return Some(mount.clone());
+        }
+        // What it hides of a folder stays hidden.
+        let hides =
+            all.iter().any(|one| lasts(one) && Path::new(&mount.target).starts_with(&one.target));
+        let target = mount.target.clone();
+        hides.then(|| Mount { r#type: MountType::Tmpfs.into(), target, ..Mount::default() })
+    });
+    let mounts: Vec<Mount> = kept.collect();
+    // A link of the image's can lead any of the rest into one of those.
+    let others = all.iter().filter(|one| mounts.iter().all(|kept| kept.target != one.target));
+    let covered =
+        others.map(|one| PathBuf::from(&one.target)).chain(payloads::targets(spec)).collect();
+    let users = super::userns::ids_while_stopped(node, id, spec)?;
+    let sources = made_sources(node, id, &mounts, &all, spec)?;
+    let mounts = build(node, id, &mounts, &sources)?;
+    Ok(StoppedFiles { rootfs, mounts, covered, read_only: spec.read_only, users })
+}
+
+/// With the files that a container is given. They come last, since a volume would hide them, also by a link of the
+/// image's; but a folder of them stands before what is mounted in it.
+pub(super) fn with_files(mut mounts: Vec<OciMount>, files: &[OciMount]) -> Vec<OciMount> {
+    let holds = |folder: &OciMount| {
+        let mut places = mounts.iter().chain(files).map(OciMount::destination);
+        places.any(|place| place != folder.destination() && place.starts_with(folder.destination()))
+    };
+    let (folders, last): (Vec<_>, Vec<_>) = files.iter().cloned().partition(holds);
+    mounts.extend(folders);
+    mounts.sort_by_key(|mount| mount.destination().components().count());
+    mounts.extend(last);
+    mounts
+}
+
+/// The sources of `all` of a container's mounts, once those that are `asked` for are there. A folder that is missing is not known
+/// as one that it writes to, and a replica may have left a link in it by the time that it is mounted.
+pub(super) fn made_sources<'a>(
+    node: &'a Node,
+    container: &str,
+    asked: &[Mount],
+    all: &'a [Mount],
+    spec: &ContainerSpec,
+) -> Result<Sources<'a>, String> {
+    let mut binds: Vec<&Mount> =
+        asked.iter().filter(|one| one.r#type() == MountType::Bind).collect();
+    // A link of the host's may lead to an outer one.
+    binds.sort_by_key(|one| Path::new(&one.source).components().count());
+    for mount in binds {
+        let path = plain(PathBuf::from(&mount.source));
+        // What a link to nothing is to lead to may be on a disk that is not mounted.
+        let nearest = path.ancestors().find(|one| one.symlink_metadata().is_ok());
+        if nearest.is_none_or(|there| there == path || !there.exists()) {
+            continue;
+        }
+        let source = Sources::of(node, container, all, spec)?.find(mount)?;
+        let source = source.filter(|_| mount.create_host_path).ok_or_else(|| missing(mount))?;
+        if names_file(&mount.source) || names_file(&mount.target) {
+            return Err(format!("{}, and no folder is made in a file's place", missing(mount)));
+        }
+        source.make_folders().map_err(|error| format!("{}: {error}", mount.source))?;
+    }
+    Sources::of(node, container, all, spec)
+}
+
+fn missing(mount: &Mount) -> String {
+    format!("bind mount: {} does not exist on this node", mount.source)
+}
+
+/// Those of a container's mounts that are `asked` for, as the runtime takes them.
+pub(super) fn build(
+    node: &Node,
+    container: &str,
+    asked: &[Mount],
+    sources: &Sources<'_>,
+) -> Result<Vec<OciMount>, String> {
+    asked.iter().map(|mount| build_one(node, container, mount, sources)).collect()
+}
+
+fn build_one(
+    node: &Node,
+    container: &str,
+    mount: &Mount,
+    sources: &Sources<'_>,
+) -> Result<OciMount, String> {
+    let target = Path::new(&mount.target);
+    let of_host = sources.find(mount)?;
+    let is_device = of_host
+        .as_ref()
+        .is_some_and(|way| is_everybodys_device(&clean(&way.place.join(&mount.subpath))));
+    let access = if mount.read_only || is_device { "ro" } else { "rw" };
+    let bind = |(source, further): (PathBuf, Vec<String>), options: &[&str]| {
+        let options = options.iter().copied().chain(further.iter().map(String::as_str));
+        spec::mount("bind", &source, target, &options.collect::<Vec<_>>())
+    };
+    let built = match mount.r#type() {
+        MountType::Volume => {
+            let name = volume(&node.volumes, container, mount).unwrap_or_default();
+            let made_of = node.volumes.source(&name).map_err(|error| error.to_string())?;
+            let depth = if made_of.is_top_alone() { "bind" } else { "rbind" };
+            let mut options = vec![depth, "rprivate", access];
+            match of_host {
+                // There the container's root would be the host's.
+                Some(_) => options.extend(made_of.restrictions()),
+                None if node.volumes.is_of_host(&name) => {}
+                None => options.push("idmap"),
+            }
+            let own = node.volumes.path(&name);
+            match of_host {
+                Some(way) => bind(sources.mounted(mount, way)?, &options),
+                None => bind((own.clone(), sources.part(mount, &own)?), &options),
+            }
+        }
+        MountType::Bind => {
+            let way = of_host.filter(|way| way.place.exists()).ok_or_else(|| missing(mount))?;
+            let propagation = match mount.propagation.as_str() {
+                "" => "rprivate",
+                known @ ("private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave") => {
+                    known
+                }
+                other => return Err(format!("mount propagation {other:?} is unknown")),
+            };
+            let depth = match mount.recursive.as_str() {
+                "" => ["rbind", access].to_vec(),
+                "disabled" => ["bind", access].to_vec(),
+                "writable" => ["rbind", access, spec::TOP_ALONE].to_vec(),
+                other => return Err(format!("bind recursive: {other:?} is unknown")),
+            };
+            bind(sources.mounted(mount, way)?, &[&depth[..], &[propagation]].concat())
+        }
+        MountType::Tmpfs => {
+            for option in &mount.tmpfs_options {
+                tmpfs::set(&mut Mount::default(), option)?;
+            }
+            // As in Docker, unless the opposite is asked for.
+            let usual = ["nosuid", "nodev", "noexec"].into_iter();
+            let is_asked = |option: &&str| {
+                let opposite = option.strip_prefix("no");
+                mount.tmpfs_options.iter().all(|asked| opposite != Some(asked.as_str()))
+            };
+            let mut options: Vec<String> =
+                usual.filter(is_asked).chain([access]).map(str::to_owned).collect();
+            options.extend(mount.tmpfs_options.iter().cloned());
+            if mount.tmpfs_size_bytes > 0 {
+                options.push(format!("size={}", mount.tmpfs_size_bytes));
+            }
+            if mount.tmpfs_mode > 0 {
+                options.push(format!("mode={:o}", mount.tmpfs_mode));
+            }
+            let options: Vec<&str> = options.iter().map(String::as_str).collect();
+            spec::mount("tmpfs", Path::new("tmpfs"), target, &options)
+        }
+        MountType::Image => return images::mount(node, container, mount),
+    };
+    built.map_err(|error| error.to_string())
+}
+
+/// Who mounts /dev/null over a file does not mean to give away its owner and mode. Read-only, a device is still written to.
+fn is_everybodys_device(path: &Path) -> bool {
+    rustix::fs::stat(path).is_ok_and(|found| device::is_harmless(kind(&found), found.st_rdev))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_come_last_but_for_a_folder_that_something_is_mounted_in() {
+        let at = |place| spec::mount("bind", Path::new("/"), Path::new(place), &[]).unwrap();
+        let mounts = with_files(
+            ["/app/data", "/usr/src/web"].map(at).to_vec(),
+            &["/web/conf", "/app"].map(at),
+        );
+        let places: Vec<_> =
+            mounts.iter().filter_map(|mount| mount.destination().to_str()).collect();
+        assert_eq!(places, ["/app", "/app/data", "/usr/src/web", "/web/conf"]);
+    }
+
+    #[test]
+    fn an_images_volumes_stand_where_nothing_else_is_mounted() {
+        let image = |volumes: &[&str]| {
+            let own = oci_spec::image::ConfigBuilder::default()
+                .volumes(volumes.iter().map(|&path| path.to_owned()).collect::<Vec<_>>())
+                .build();
+            let mut image = ImageConfiguration::default();
+            image.set_config(own.ok());
+            image
+        };
+        let mount = |source: &str, target: &str| Mount {
+            source: source.to_owned(),
+            target: target.to_owned(),
+            ..Mount::default()
+        };
+        let spec = ContainerSpec {
+            mounts: vec![mount("in", "/data/in/"), mount("pg", "/data//")],
+            ..ContainerSpec::default()
+        };
+        let shown = |spec: &ContainerSpec, volumes: &[&str]| {
+            let mounts = wanted(spec, &image(volumes))?.into_iter();
+            Ok::<_, String>(mounts.map(|one| format!("{}:{}", one.source, one.target)).collect())
+        };
+        let all: Vec<String> = shown(&spec, &["/data", "/log/./", "/a"]).unwrap();
+        assert_eq!(all, [":/a", "pg:/data", ":/log", "in:/data/in"]);
+        // Whatever order they come in: each is the same volume at every start.
+        let own = |volumes: &[&str]| -> Vec<String> {
+            let mounts = wanted(&ContainerSpec::default(), &image(volumes)).unwrap();
+            mounts.iter().map(|mount| Volumes::anonymous("id", &mount.target)).collect()
+        };
+        assert_eq!(own(&["/b", "/a/"]), own(&["/a", "/b"]));
+        let twice = ContainerSpec {
+            mounts: vec![mount("a", "/x"), mount("b", "/y/../x")],
+            ..ContainerSpec::default()
+        };
+        assert_eq!(shown(&twice, &[]), Err::<Vec<_>, _>("two mounts at /x".to_owned()));
+        assert!(shown(&ContainerSpec::default(), &["data"]).is_err());
+        assert!(shown(&ContainerSpec::default(), &["/a\0b"]).is_err());
+        assert!(shown(&ContainerSpec::default(), &[&"/a".repeat(2048)]).is_err());
+    }
+
+    #[test]
+    fn an_images_links_lead_to_no_file_of_the_hosts() {
+        let dir = tempfile::tempdir().unwrap();
+        let layer = dir.path().join("layer");
+        std::fs::create_dir_all(layer.join("etc")).unwrap();
+        for file in ["outside", "layer/etc/own"] {
+            std::fs::write(dir.path().join(file), "").unwrap();
+        }
+        std::os::unix::fs::symlink(dir.path(), layer.join("link")).unwrap();
+        let (upper, work) = (PathBuf::new(), PathBuf::new());
+        let snapshot = Snapshot { lower: vec![layer], upper, work, is_volatile: false };
+        let found = ["/etc/own", "/link/outside", "/link", "/etc"].map(|at| is_file(&snapshot, at));
+        assert_eq!(found, [true, false, false, false]);
+    }
+
+    #[test]
+    fn targets_are_cleaned_and_stay_below_the_root() {
+        for (path, cleaned) in [("/x/../y", "/y"), ("/a/./b//c/", "/a/b/c"), ("/../..", "/")] {
+            assert_eq!(clean(Path::new(path)), Path::new(cleaned));
+        }
+    }
+}

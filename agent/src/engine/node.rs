@@ -1,0 +1,123 @@
+//! What a node works with, shared by all its tasks.
+
+pub(crate) mod disk;
+mod health_results;
+mod leader_client;
+mod lease;
+mod network;
+mod payload;
+mod peer_addresses;
+mod ports;
+pub(crate) mod registry_auth;
+mod state_files;
+mod status;
+mod status_reports;
+mod volume;
+mod writable_dirs;
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use shoal_image::ImageStore;
+use shoal_network::Engine;
+use shoal_proto::NodeId;
+use shoal_proto::v1::{GenericResource, Task};
+use shoal_runtime::Runtime;
+use tokio::sync::watch;
+
+use crate::engine::container::Users;
+use crate::engine::task::{ClusterView, Restarts};
+use crate::host::opaque_arc::Handle;
+
+pub(crate) use health_results::Checks;
+pub(crate) use leader_client::Uplink;
+pub(crate) use lease::Lease;
+pub(crate) use network::{Fabric, Local};
+pub(crate) use payload::Payloads;
+pub(crate) use peer_addresses::Hosts;
+pub(crate) use ports::{PortError, Ports, Publisher};
+pub(crate) use state_files::Records;
+pub(crate) use status::StatusStore;
+pub(crate) use status_reports::{Reports, shorten};
+pub(crate) use volume::{Volume, VolumeError, Volumes, is_by_name};
+pub(crate) use writable_dirs::WrittenFolders;
+
+/// A handle; clones share it.
+#[derive(Clone)]
+pub(crate) struct Node {
+    shared: Handle<Shared>,
+}
+
+pub(crate) struct Shared {
+    pub(crate) id: NodeId,
+    pub(crate) name: String,
+    /// Where other nodes find this one; none when that is no IPv4 address, or this host alone.
+    pub(crate) address: Option<Ipv4Addr>,
+    pub(crate) hosts: Hosts,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) run_dir: PathBuf,
+    pub(crate) runtime: Runtime,
+    pub(crate) images: ImageStore,
+    pub(crate) network: Engine,
+    pub(crate) fabric: Fabric,
+    pub(crate) ports: Ports,
+    pub(crate) volumes: Volumes,
+    pub(crate) written: WrittenFolders,
+    pub(crate) payloads: Payloads,
+    /// As declared.
+    pub(crate) generic_resources: Vec<GenericResource>,
+    /// As declared.
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) users: Users,
+    pub(crate) reports: Reports,
+    pub(crate) checks: Checks,
+    pub(crate) lease: Lease,
+    pub(crate) statuses: StatusStore,
+    pub(crate) uplink: Arc<Uplink>,
+    /// Once it is in force.
+    pub(crate) cluster: watch::Sender<ClusterView>,
+    /// Why containers on networks would not reach all that they should; none when they do.
+    pub(crate) network_trouble: watch::Sender<Option<String>>,
+    /// Why no new tasks can come to this node; empty when they can. See [`disk`].
+    pub(crate) trouble: watch::Sender<String>,
+    pub(crate) restarts: Restarts,
+    /// Tasks that the managers have forgotten and that have not ended yet.
+    pub(crate) leaving: Mutex<BTreeMap<String, Task>>,
+}
+
+impl Node {
+    pub(crate) fn new(shared: Shared) -> Self {
+        Self { shared: Handle::new(shared) }
+    }
+
+    /// See [`Shared::leaving`].
+    pub(crate) fn leaving(&self) -> MutexGuard<'_, BTreeMap<String, Task>> {
+        self.leaving.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The folder of a task's log.
+    pub(crate) fn log_dir(&self, task: &str) -> PathBuf {
+        self.data_dir.join("logs").join(task)
+    }
+
+    /// A task's log.
+    pub(crate) fn log_path(&self, task: &str) -> PathBuf {
+        self.log_dir(task).join("log")
+    }
+
+    /// Files made for a task: hosts, resolv.conf. It can write to them, so they are on disk: the run folder
+    /// is in the host's memory (CVE-2020-8557).
+    pub(crate) fn files_dir(&self, task: &str) -> PathBuf {
+        self.data_dir.join("files").join(task)
+    }
+}
+
+impl std::ops::Deref for Node {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}

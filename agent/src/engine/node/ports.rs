@@ -1,0 +1,319 @@
+//! Numbers that the node has given out: those of single containers' ports, and of tasks' ports that are
+//! left to it. The firewall leads each to one container: none is given twice, and none that a service
+//! publishes.
+//!
+//! Services that ask for no number get one of 30000-32767 by the managers, which is none of those that
+//! are picked here; and an operator is refused a number that a task's status says was picked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use shoal_network::{NetworkError, PublishedPort};
+use shoal_proto::v1::assignment_change::Change;
+use shoal_proto::v1::{Assignments, PortProtocol, PortSpec};
+use tokio::time::{Instant, sleep};
+
+use super::{Node, StatusStore};
+use crate::engine::task::port;
+
+/// The managers tell a node within this that a service is gone.
+const NEWS: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_millis(50);
+
+/// Where ports without a range are picked from: Docker's.
+const PICKED: RangeInclusive<u32> = 32_768..=60_999;
+
+/// Why a port is not given.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PortError {
+    #[error("port {port}/{protocol} is already published by {publisher}; choose another")]
+    Published { port: u32, protocol: PortProtocol, publisher: Publisher },
+    #[error("every port from {from} to {to} is taken: port {target}/{protocol} can't be published")]
+    NoneFree { from: u32, to: u32, target: u32, protocol: PortProtocol },
+    #[error(transparent)]
+    Network(#[from] NetworkError),
+}
+
+/// Who has a port of the node's.
+#[derive(Debug, Clone)]
+pub(crate) enum Publisher {
+    /// A single container's or a task's, by its id.
+    Container(String),
+    /// A service, by its name.
+    Service(String),
+}
+
+impl fmt::Display for Publisher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Container(id) => write!(f, "container {id}"),
+            Self::Service(name) => write!(f, "service {name}"),
+        }
+    }
+}
+
+/// What each container was given, by its id.
+type Held = BTreeMap<String, Vec<PortSpec>>;
+
+#[derive(Default)]
+pub(crate) struct Ports {
+    held: Mutex<Held>,
+    /// What one is given, the next must see.
+    giving: tokio::sync::Mutex<()>,
+}
+
+impl Ports {
+    /// With what an agent before this one has given to tasks.
+    pub(crate) fn open(statuses: &StatusStore) -> Self {
+        let ports = Self::default();
+        for task in statuses.tasks() {
+            let status = statuses.status(&task).unwrap_or_default();
+            if !status.state().is_terminal() {
+                ports.keep(&task, status.ports);
+            }
+        }
+        ports
+    }
+
+    fn held(&self) -> MutexGuard<'_, Held> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What a container has.
+    pub(crate) fn of(&self, owner: &str) -> Vec<PortSpec> {
+        self.held().get(owner).cloned().unwrap_or_default()
+    }
+
+    /// It has them already.
+    pub(crate) fn keep(&self, owner: &str, ports: Vec<PortSpec>) {
+        if !ports.is_empty() {
+            self.held().insert(owner.to_owned(), ports);
+        }
+    }
+
+    pub(crate) fn release(&self, owner: &str) {
+        self.held().remove(owner);
+    }
+
+    /// Whether a service may have these: no single container has one. What tasks have is handed over.
+    ///
+    /// # Errors
+    /// Says who has one.
+    pub(crate) fn check(
+        &self,
+        wanted: &[PortSpec],
+        is_task: impl Fn(&str) -> bool,
+    ) -> Result<(), PortError> {
+        let mut held = self.held().clone();
+        held.retain(|owner, _| !is_task(owner));
+        let taken = Taken::by_others(&held, &Assignments::default(), "");
+        wanted.iter().filter(|port| port.published_port != 0).try_for_each(|one| taken.check(one))
+    }
+
+    /// Opens the ports ahead of the container's start, those without a number at the first of their
+    /// range that nobody has. They are the container's until [`Self::release`] and
+    /// [`shoal_network::Engine::release_ports`], which are called after an error too. `before` is what it had
+    /// when it ran last: a service that has come since does not take that from it.
+    ///
+    /// # Errors
+    /// Somebody has a port, or all of a range.
+    pub(crate) async fn give(
+        &self,
+        node: &Node,
+        owner: &str,
+        wanted: &[PortSpec],
+        before: &[PortSpec],
+    ) -> Result<Vec<PortSpec>, PortError> {
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        let _turn = self.giving.lock().await;
+        let numbered = || wanted.iter().filter(|port| port.published_port != 0);
+        let of_containers = Taken::by_others(&self.held(), &Assignments::default(), owner);
+        let deadline = Instant::now() + NEWS;
+        let mut taken = loop {
+            let taken = Taken::by_others(&self.held(), &node.statuses.assignments(), owner);
+            let checked = numbered().try_for_each(|one| {
+                let was_its_own = before.iter().any(|own| own.meets(one));
+                if was_its_own { &of_containers } else { &taken }.check(one)
+            });
+            match checked {
+                Ok(()) => break taken,
+                // Its owner may have just removed it, and been told that it is gone.
+                Err(PortError::Published { publisher: Publisher::Service(_), .. })
+                    if Instant::now() < deadline =>
+                {
+                    sleep(RETRY).await;
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        let sockets: Vec<PublishedPort> = numbered().filter_map(port).collect();
+        node.network.claim_more(owner, &sockets).await?;
+        numbered().for_each(|one| taken.add(owner, one));
+        let is_picked = |one: &PortSpec| one.published_port == 0 && is_udp(one);
+        let in_use = match wanted.iter().any(is_picked) {
+            true => node.network.udp_source_ports().await,
+            false => BTreeSet::new(),
+        };
+        let mut given = Vec::with_capacity(wanted.len());
+        for one in wanted {
+            let mut one = one.clone();
+            if one.published_port == 0 {
+                one = pick(node, owner, &taken, &in_use, &one).await?;
+                taken.add(owner, &one);
+            }
+            given.push(one);
+        }
+        self.keep(owner, given.clone());
+        Ok(given)
+    }
+}
+
+/// Opens the first port of its range that nobody has. `in_use` by others' datagrams comes last: one container can use all.
+async fn pick(
+    node: &Node,
+    owner: &str,
+    taken: &Taken,
+    in_use: &BTreeSet<u16>,
+    wanted: &PortSpec,
+) -> Result<PortSpec, PortError> {
+    let is_in_use = |one: &PortSpec| {
+        is_udp(one) && u16::try_from(one.published_port).is_ok_and(|port| in_use.contains(&port))
+    };
+    let unused = taken.free(wanted).filter(|one| !is_in_use(one));
+    for one in unused.chain(taken.free(wanted).filter(is_in_use)) {
+        match node.network.claim_more(owner, port(&one).as_slice()).await {
+            Ok(()) => return Ok(one),
+            // By a program of the host's.
+            Err(NetworkError::PortTaken { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let (from, to) = range(wanted).into_inner();
+    Err(PortError::NoneFree { from, to, target: wanted.target_port, protocol: wanted.protocol() })
+}
+
+fn is_udp(port: &PortSpec) -> bool {
+    port.protocol() == PortProtocol::Udp
+}
+
+fn range(wanted: &PortSpec) -> RangeInclusive<u32> {
+    match wanted.published_from {
+        0 => PICKED,
+        from => from..=wanted.published_to,
+    }
+}
+
+/// Ports of the node that lead somewhere. A program of the host's may have others.
+struct Taken(Vec<(Publisher, PortSpec)>);
+
+impl Taken {
+    fn by_others(held: &Held, assigned: &Assignments, owner: &str) -> Self {
+        let mut taken = Self(Vec::new());
+        for (id, ports) in held.iter().filter(|(id, _)| *id != owner) {
+            ports.iter().for_each(|one| taken.add(id, one));
+        }
+        for change in &assigned.changes {
+            if let Some(Change::Frontend(service)) = &change.change {
+                let numbered = service.ports.iter().filter(|port| port.published_port != 0);
+                let publisher = Publisher::Service(service.name.clone());
+                taken.0.extend(numbered.map(|port| (publisher.clone(), port.clone())));
+            }
+        }
+        taken
+    }
+
+    fn add(&mut self, owner: &str, port: &PortSpec) {
+        self.0.push((Publisher::Container(owner.to_owned()), port.clone()));
+    }
+
+    fn publisher(&self, wanted: &PortSpec) -> Option<&Publisher> {
+        self.0.iter().find(|(_, port)| port.meets(wanted)).map(|(publisher, _)| publisher)
+    }
+
+    fn check(&self, wanted: &PortSpec) -> Result<(), PortError> {
+        let Some(publisher) = self.publisher(wanted).cloned() else { return Ok(()) };
+        let (port, protocol) = (wanted.published_port, wanted.protocol());
+        Err(PortError::Published { port, protocol, publisher })
+    }
+
+    /// The port with each number that it may have and nobody else has.
+    fn free(&self, wanted: &PortSpec) -> impl Iterator<Item = PortSpec> {
+        let numbers = range(wanted);
+        let with = move |number| PortSpec { published_port: number, ..wanted.clone() };
+        numbers.map(with).filter(move |one| self.publisher(one).is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::{AssignmentChange, ServiceFrontend, TaskState, TaskStatus};
+
+    use super::*;
+
+    fn port(published: u32) -> PortSpec {
+        PortSpec { target_port: 80, published_port: published, ..PortSpec::default() }
+    }
+
+    fn assigned(service: &str, ports: Vec<PortSpec>) -> Assignments {
+        let service = ServiceFrontend { name: service.to_owned(), ports, ..Default::default() };
+        let change = AssignmentChange { change: Some(Change::Frontend(service)) };
+        Assignments { changes: vec![change], ..Assignments::default() }
+    }
+
+    fn first(taken: &Taken, wanted: &PortSpec) -> Option<u32> {
+        taken.free(wanted).next().map(|one| one.published_port)
+    }
+
+    #[test]
+    fn what_is_picked_is_nobody_elses_on_the_node() {
+        let held = Held::from([
+            ("own".to_owned(), vec![port(32_768)]),
+            ("other".to_owned(), vec![port(32_769)]),
+        ]);
+        let services = assigned("web", vec![port(32_770), port(0)]);
+        let mut taken = Taken::by_others(&held, &services, "own");
+        assert_eq!(first(&taken, &port(0)), Some(32_768), "its own is no obstacle");
+        taken.add("own", &port(32_768));
+        assert_eq!(first(&taken, &port(0)), Some(32_771), "it has that one for another port");
+        let udp = PortSpec { protocol: PortProtocol::Udp.into(), ..port(0) };
+        assert_eq!(first(&taken, &udp), Some(32_768));
+        let error = taken.check(&port(32_770)).unwrap_err().to_string();
+        assert_eq!(error, "port 32770/tcp is already published by service web; choose another");
+        let error = taken.check(&port(32_769)).unwrap_err().to_string();
+        assert!(error.contains("by container other;"), "{error}");
+    }
+
+    #[test]
+    fn of_a_range_the_first_that_is_free_is_picked() {
+        let held = Held::from([("other".to_owned(), vec![port(8000)])]);
+        let wanted = |to| PortSpec { published_from: 8000, published_to: to, ..port(0) };
+        let taken = Taken::by_others(&held, &Assignments::default(), "own");
+        let free =
+            |to| -> Vec<u32> { taken.free(&wanted(to)).map(|one| one.published_port).collect() };
+        assert_eq!((free(8002), free(8000)), (vec![8001, 8002], vec![]));
+    }
+
+    #[test]
+    fn an_agent_that_starts_anew_knows_what_tasks_have() {
+        let dir = tempfile::tempdir().unwrap();
+        let records = |name: &str| {
+            let folder = dir.path().join(name);
+            crate::engine::node::Records::open(folder.clone(), folder.join("spare")).unwrap()
+        };
+        let statuses = StatusStore::open(records("own"), records("tasks")).unwrap();
+        for (task, state) in [("runs", TaskState::Running), ("ended", TaskState::Failed)] {
+            let ports = vec![port(32_768)];
+            let status = TaskStatus { state: state.into(), ports, ..TaskStatus::default() };
+            statuses.save_status(task, &status).unwrap();
+        }
+        let ports = Ports::open(&statuses);
+        assert_eq!((ports.of("runs"), ports.of("ended")), (vec![port(32_768)], vec![]));
+        ports.release("runs");
+        assert_eq!(ports.of("runs"), vec![]);
+    }
+}

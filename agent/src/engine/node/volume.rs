@@ -1,0 +1,495 @@
+//! Volumes: a folder each, which outlives the containers that use it where it has a name. Its labels, and
+//! what it is made of where its files are elsewhere ([`options`], [`external_mount`]), are in files beside its own.
+//!
+//! One is made or taken away at a time: whoever asks for one that is just being taken away gets a new
+//! one.
+
+mod anonymous;
+mod external_mount;
+mod mount_args;
+mod options;
+mod references;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+
+use serde::Serialize;
+use shoal_files::durable::sync_entry;
+use shoal_image::remove_tree;
+use shoal_manager::file;
+use shoal_proto::spec::volume::{Kind, Source, VolumeOptionError};
+use shoal_proto::v1::Mount;
+use tokio::sync::watch;
+
+pub(crate) use anonymous::is_by_name;
+use anonymous::{TARGET, is_anonymous};
+use external_mount::{Mounts, detach};
+use options::asked_options;
+use references::Holders;
+
+const LABELS: &str = "labels.json";
+/// What a folder is called whose volume is gone and whose files are not yet.
+const GONE: &str = ".gone-";
+/// The folder with its own files, or with what is mounted for it.
+const FILES: &str = "_data";
+
+pub(crate) struct Volumes {
+    dir: PathBuf,
+    /// The names of those that are no task's own.
+    names: watch::Sender<BTreeSet<String>>,
+    /// Held while one is made or taken away.
+    changing: Mutex<()>,
+    gone: AtomicU64,
+    mounts: Mounts,
+    /// Who has a volume's own folder, which options would hide.
+    folder_holders: Holders,
+}
+
+/// What is known of a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Volume {
+    pub(crate) name: String,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) options: BTreeMap<String, String>,
+    pub(crate) created: Option<SystemTime>,
+    /// It was made for one container.
+    pub(crate) is_anonymous: bool,
+}
+
+/// Why a volume can't be had, made or taken away.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum VolumeError {
+    #[error(
+        "{0:?} can't be a volume's name: letters and digits, after the first one also \"_\", \".\" \
+         and \"-\", and not what volumes of single containers are called"
+    )]
+    Name(String),
+    #[error("no such volume: {0}")]
+    Missing(String),
+    #[error("volume {name} is in use by {}; remove what uses it first", users.join(", "))]
+    InUse { name: String, users: Vec<String> },
+    #[error("{}: {source}", path.display())]
+    Files { path: PathBuf, source: io::Error },
+    #[error("volume {0} was to be made elsewhere, and is not on this node")]
+    External(String),
+    #[error("volume {name}: {error}")]
+    Options { name: String, error: VolumeOptionError },
+    #[error(
+        "volume {0} was made by hand with other options; use it as an external one, or remove it with \
+         \"ctl volume rm\""
+    )]
+    Differs(String),
+    #[error(
+        "volume {name} has files of its own on this node, which {mount} would hide; give the new one \
+         another name, or remove it with all that is in it: \"ctl volume rm {name}\""
+    )]
+    HasFiles { name: String, mount: String },
+    #[error(
+        "volume {name} is in use as a folder of this node, and {mount} would hide what is written there; \
+         stop what uses it, or give the new one another name"
+    )]
+    Held { name: String, mount: String },
+    #[error(
+        "volume {0} has been given other options since the container had it; \"ctl export\" gives the container's own files"
+    )]
+    Changed(String),
+    #[error("volume {name}: {error}")]
+    Mount { name: String, error: io::Error },
+}
+
+impl Volumes {
+    pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        let volumes = Self {
+            mounts: Mounts::open(&dir)?,
+            folder_holders: Holders::open(&dir, "folder-holders")?,
+            dir,
+            names: watch::channel(BTreeSet::new()).0,
+            changing: Mutex::default(),
+            gone: AtomicU64::default(),
+        };
+        volumes.finish_removals()?;
+        volumes.look()?;
+        Ok(volumes)
+    }
+
+    /// What an agent before this one has not come to take away.
+    fn finish_removals(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.dir)? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with(GONE)
+                && let Err(error) =
+                    detach(&entry.path().join(FILES)).and_then(|()| remove_tree(&entry.path()))
+            {
+                tracing::warn!(path = %entry.path().display(), %error, "can't take it away");
+            }
+        }
+        Ok(())
+    }
+
+    fn changing(&self) -> MutexGuard<'_, ()> {
+        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The names of those that have one, in order, and each time that they are others.
+    pub(crate) fn names(&self) -> watch::Receiver<BTreeSet<String>> {
+        // One that somebody took away by hand is still among those known.
+        if let Err(error) = self.look() {
+            tracing::warn!(%error, "can't list the volumes");
+        }
+        self.names.subscribe()
+    }
+
+    /// Reads the folder while nobody else changes the names: whatever is made meanwhile is added
+    /// afterwards.
+    fn look(&self) -> io::Result<()> {
+        let mut looked = Ok(());
+        self.names.send_if_modified(|known| match list(&self.dir) {
+            Ok(names) => {
+                let differ = *known != names;
+                *known = names;
+                differ
+            }
+            Err(error) => {
+                looked = Err(error);
+                false
+            }
+        });
+        looked
+    }
+
+    /// The volume's files, as a container's mount asks for them: it is made when there is none yet, and
+    /// mounted until the holder releases it: a container, or whoever copies its files. Waits for a server.
+    ///
+    /// # Errors
+    /// It can't be had so.
+    pub(crate) fn provide(
+        &self,
+        name: &str,
+        mount: &Mount,
+        holder: &str,
+    ) -> Result<PathBuf, VolumeError> {
+        let (source, is_renewed) = self.settle(name, mount, holder)?;
+        let files = self.path(name);
+        let failed = |error| VolumeError::Mount { name: name.to_owned(), error };
+        if is_renewed {
+            self.mounts.renew(&files, name).map_err(failed)?;
+        }
+        self.mounts.hold(&files, (name, holder), &source).map_err(failed)?;
+        if source.kind != Kind::Bind {
+            return Ok(files);
+        }
+        match Path::new(&source.device).exists() {
+            true => Ok(source.device.into()),
+            false => {
+                let error = format!("there is no {} on this node", source.device);
+                Err(failed(io::Error::other(error)))
+            }
+        }
+    }
+
+    /// Makes it where there is none. Returns what it is made of, and whether that is something else now than it was.
+    fn settle(
+        &self,
+        name: &str,
+        mount: &Mount,
+        holder: &str,
+    ) -> Result<(Source, bool), VolumeError> {
+        // It may be made of placeholders, which nobody else has seen filled in.
+        if !is_name(name) {
+            return Err(VolumeError::Name(name.to_owned()));
+        }
+        let _changing = self.changing();
+        let is_there = self.folder(name).exists();
+        if mount.external && !is_there {
+            return Err(VolumeError::External(name.to_owned()));
+        }
+        self.make(name)?;
+        if is_anonymous(name) && !self.folder(name).join(TARGET).exists() {
+            self.write(name, TARGET, &mount.target)?;
+        }
+        if let Some(wanted) = mount.volume.as_ref().filter(|wanted| !wanted.labels.is_empty()) {
+            self.write(name, LABELS, &wanted.labels)?;
+        }
+        let (source, is_renewed) = match asked_options(mount) {
+            Some(wanted) => self.declare(name, &wanted.options, holder)?,
+            None => (self.source(name)?, false),
+        };
+        if source.kind == Kind::Folder {
+            // A full disk must not keep out the container that comes to make room.
+            let _ = self.folder_holders.add(name, holder);
+        }
+        Ok((source, is_renewed))
+    }
+
+    /// A container has ended: what nobody else has is unmounted.
+    pub(crate) fn release(&self, holder: &str) {
+        self.folder_holders.remove(holder);
+        self.mounts.release(|name| self.path(name), holder);
+    }
+
+    /// What an agent before this one has mounted for others than these has nobody any more.
+    pub(crate) fn release_others(&self, running: &BTreeSet<String>) {
+        let holders = &self.mounts.holders() | &self.folder_holders.all();
+        holders.iter().filter(|one| !running.contains(*one)).for_each(|one| self.release(one));
+    }
+
+    fn write(&self, name: &str, file: &str, value: &impl Serialize) -> Result<(), VolumeError> {
+        let write = |text: Vec<u8>| {
+            file::replace(&self.folder(name).join(file), |file| file.write_all(&text))
+        };
+        let text = serde_json::to_vec(value).map_err(io::Error::from);
+        text.and_then(write).map_err(self.failed(name))
+    }
+
+    /// The error of its folder.
+    fn failed(&self, name: &str) -> impl FnOnce(io::Error) -> VolumeError + use<> {
+        let path = self.folder(name);
+        move |source| VolumeError::Files { path, source }
+    }
+
+    fn make(&self, name: &str) -> Result<(), VolumeError> {
+        fs::create_dir_all(self.path(name)).map_err(self.failed(name))?;
+        if !is_anonymous(name) {
+            self.names.send_if_modified(|names| names.insert(name.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Makes one; one that is there with these options stays as it is.
+    ///
+    /// # Errors
+    /// It can't be called so, can't have these options or has others, or the folder can't be made.
+    pub(crate) fn create(
+        &self,
+        name: &str,
+        labels: &BTreeMap<String, String>,
+        options: &BTreeMap<String, String>,
+    ) -> Result<Volume, VolumeError> {
+        if !is_name(name) || is_anonymous(name) {
+            return Err(VolumeError::Name(name.to_owned()));
+        }
+        options::parse(name, options)?;
+        let _changing = self.changing();
+        if !self.folder(name).exists() {
+            self.make(name)?;
+            if !labels.is_empty() {
+                self.write(name, LABELS, labels)?;
+            }
+            if !options.is_empty() {
+                self.record(name, options, false)?;
+            }
+        } else if !options.is_empty() && self.recorded(name)?.options != *options {
+            return Err(VolumeError::Differs(name.to_owned()));
+        }
+        Ok(self.volume(name.to_owned()))
+    }
+
+    /// All of them by name, the anonymous ones with them.
+    ///
+    /// # Errors
+    /// The folder can't be read.
+    pub(crate) fn all(&self) -> Result<Vec<Volume>, VolumeError> {
+        Ok(self.folders()?.into_iter().map(|name| self.volume(name)).collect())
+    }
+
+    fn folders(&self) -> Result<BTreeSet<String>, VolumeError> {
+        Ok(self.entries()?.into_iter().filter(|entry| !is_hidden(entry)).collect())
+    }
+
+    fn entries(&self) -> Result<BTreeSet<String>, VolumeError> {
+        entries(&self.dir).map_err(|source| VolumeError::Files { path: self.dir.clone(), source })
+    }
+
+    /// The one of that name.
+    ///
+    /// # Errors
+    /// There is none.
+    pub(crate) fn find(&self, name: &str) -> Result<Volume, VolumeError> {
+        match self.folders()?.contains(name) {
+            true => Ok(self.volume(name.to_owned())),
+            false => Err(VolumeError::Missing(name.to_owned())),
+        }
+    }
+
+    fn volume(&self, name: String) -> Volume {
+        let folder = self.dir.join(&name);
+        let labels = fs::read(folder.join(LABELS)).ok();
+        let labels = labels.and_then(|text| serde_json::from_slice(&text).ok());
+        let made = fs::metadata(&folder).ok();
+        Volume {
+            labels: labels.unwrap_or_default(),
+            options: self.recorded(&name).unwrap_or_default().options,
+            // Not every file system knows when a folder was made.
+            created: made.and_then(|made| made.created().or_else(|_| made.modified()).ok()),
+            is_anonymous: is_anonymous(&name),
+            name,
+        }
+    }
+
+    /// Takes one away with its files. `users` says who has it, and is asked when nobody else can come to
+    /// have it any more.
+    ///
+    /// # Errors
+    /// There is none, somebody has it, or its files can't be taken away.
+    pub(crate) fn remove(
+        &self,
+        name: &str,
+        users: impl FnOnce() -> Result<Vec<String>, VolumeError>,
+    ) -> Result<(), VolumeError> {
+        // Others may still be there, of which something could not be taken away.
+        let gone = loop {
+            let number = self.gone.fetch_add(1, Ordering::Relaxed);
+            let gone = self.dir.join(format!("{GONE}{number}"));
+            if fs::symlink_metadata(&gone).is_err() {
+                break gone;
+            }
+        };
+        {
+            let _changing = self.changing();
+            self.find(name)?;
+            let users = users()?;
+            if !users.is_empty() {
+                return Err(VolumeError::InUse { name: name.to_owned(), users });
+            }
+            let path = self.dir.join(name);
+            // What is mounted there is not the volume's to remove.
+            let freed = detach(&path.join(FILES)).and_then(|()| fs::rename(&path, &gone));
+            if let Err(source) = freed {
+                return Err(VolumeError::Files { path, source });
+            }
+            self.names.send_if_modified(|names| names.remove(name));
+        }
+        remove_tree(&gone).map_err(|source| VolumeError::Files { path: gone, source })
+    }
+
+    /// Waits until the disk has that it is there, or that it has gone.
+    pub(crate) fn sync(&self, name: &str) -> Result<(), VolumeError> {
+        sync_entry(&self.folder(name)).map_err(self.failed(name))
+    }
+
+    /// Its folder, where the agent has what it knows of it, beside its files; no container sees it.
+    pub(crate) fn folder(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    /// Where its files are, or would be.
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name).join(FILES)
+    }
+}
+
+/// The names of those that are no container's own.
+fn list(dir: &Path) -> io::Result<BTreeSet<String>> {
+    let mut names = entries(dir)?;
+    names.retain(|name| !is_hidden(name) && !is_anonymous(name));
+    Ok(names)
+}
+
+fn entries(dir: &Path) -> io::Result<BTreeSet<String>> {
+    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().into_string().ok()));
+    names.filter_map(Result::transpose).collect()
+}
+
+/// It lies among the volumes and is none.
+fn is_hidden(entry: &str) -> bool {
+    entry.starts_with('.')
+}
+
+/// Docker's rule.
+fn is_name(name: &str) -> bool {
+    let is_word = |byte: u8| byte.is_ascii_alphanumeric();
+    name.bytes().next().is_some_and(is_word)
+        && name.bytes().all(|byte| is_word(byte) || b"_.-".contains(&byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(names: &BTreeSet<String>) -> Vec<String> {
+        names.iter().cloned().collect()
+    }
+
+    fn ensure(volumes: &Volumes, name: &str) -> Result<PathBuf, VolumeError> {
+        volumes.provide(name, &Mount::default(), "container")
+    }
+
+    #[test]
+    fn whoever_watches_hears_of_named_volumes_and_of_no_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Volumes::open(dir.path().join("volumes")).unwrap();
+        let volumes = open();
+        let mut names = volumes.names();
+        assert!(names.borrow_and_update().is_empty());
+        let task = shoal_proto::TaskId::from_bits(7).to_string();
+        ensure(&volumes, &Volumes::anonymous(&task, "/data")).unwrap();
+        assert!(!names.has_changed().unwrap(), "a task's own");
+        ensure(&volumes, "web-2").unwrap();
+        assert!(ensure(&volumes, "../data").is_err());
+        ensure(&volumes, "data").unwrap();
+        assert!(names.has_changed().unwrap());
+        assert_eq!(shown(&names.borrow_and_update()), ["data", "web-2"]);
+        ensure(&volumes, "data").unwrap();
+        assert!(!names.has_changed().unwrap(), "known before");
+        volumes.leave(&task, true).unwrap();
+
+        // An agent that starts anew, and one whose volume was taken away by hand.
+        let anew = open();
+        assert_eq!(shown(&anew.names().borrow()), ["data", "web-2"]);
+        fs::remove_dir_all(dir.path().join("volumes/data")).unwrap();
+        assert_eq!(shown(&anew.names().borrow()), ["web-2"]);
+    }
+
+    #[test]
+    fn one_is_made_with_labels_and_goes_when_nobody_has_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Volumes::open(dir.path().join("volumes")).unwrap();
+        let volumes = open();
+        let labels = BTreeMap::from([("team".to_owned(), "a".to_owned())]);
+        let none = BTreeMap::new();
+        assert_eq!(volumes.create("data", &labels, &none).unwrap().labels, labels);
+        fs::write(volumes.path("data").join("file"), "kept").unwrap();
+        // Made again it stays what it is, with all that is in it.
+        assert_eq!(volumes.create("data", &none, &none).unwrap().labels, labels);
+        assert!(volumes.path("data").join("file").exists());
+        let task = shoal_proto::TaskId::from_bits(7).to_string();
+        let anonymous = Volumes::anonymous(&task, "/data");
+        ensure(&volumes, &anonymous).unwrap();
+        for wrong in ["", "../x", "a/b", ".hidden", "-x", anonymous.as_str()] {
+            let refused = volumes.create(wrong, &labels, &none);
+            assert!(matches!(refused, Err(VolumeError::Name(_))), "{wrong}: {refused:?}");
+        }
+        let all = open().all().unwrap();
+        let all: Vec<_> = all.iter().map(|one| (one.name.as_str(), one.is_anonymous)).collect();
+        assert_eq!(all, [(anonymous.as_str(), true), ("data", false)]);
+
+        let used = volumes.remove("data", || Ok(vec!["web".to_owned(), "app_db.1".to_owned()]));
+        let words = "volume data is in use by web, app_db.1; remove what uses it first";
+        assert_eq!(used.unwrap_err().to_string(), words);
+        let names = volumes.names();
+        volumes.remove("data", || Ok(Vec::new())).unwrap();
+        assert!(!volumes.path("data").exists() && names.borrow().is_empty());
+        for missing in ["data", "..", ".", ""] {
+            let missing = volumes.remove(missing, || Ok(Vec::new()));
+            assert!(matches!(missing, Err(VolumeError::Missing(_))), "{missing:?}");
+        }
+        // Nobody's, of which something could not be taken away.
+        let left = [0, 1, 2, 3, 4, 5].map(|n| dir.path().join(format!("volumes/.gone-{n}")));
+        left.iter().for_each(|left| fs::create_dir_all(left.join("files")).unwrap());
+        volumes.remove(&anonymous, || Ok(Vec::new())).unwrap();
+        left.iter().for_each(|left| fs::remove_dir_all(left).unwrap());
+        assert_eq!(fs::read_dir(dir.path().join("volumes")).unwrap().count(), 0);
+
+        // One that a crash has left half way is nobody's.
+        fs::create_dir_all(dir.path().join("volumes/.gone-0/_data")).unwrap();
+        assert!(open().all().unwrap().is_empty());
+        assert_eq!(fs::read_dir(dir.path().join("volumes")).unwrap().count(), 0);
+    }
+}

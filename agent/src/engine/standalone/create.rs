@@ -1,0 +1,226 @@
+//! Makes a container: everything that can be refused is refused here, before anything starts.
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use shoal_image::{Image, Platform, Reference};
+use shoal_proto::TaskId;
+use shoal_proto::v1::{
+    self, ContainerConfig, ContainerRecord, ContainerRestart, ContainerStateInfo,
+    CreateContainerRequest, RegistryLogin, Removal,
+};
+
+use super::{Single, SingleError, Singles, attachment, lock, name, network, now};
+use crate::engine::container;
+use crate::host::identity::random_bits;
+use crate::server::Caller;
+
+impl Singles {
+    pub(crate) async fn create(
+        &self,
+        request: CreateContainerRequest,
+        caller: &Caller,
+    ) -> Result<Arc<Single>, SingleError> {
+        let mut config = request.config.unwrap_or_default();
+        let spec = config.spec.clone().unwrap_or_default();
+        let image = tokio::select! {
+            image = self.image(&config, &request.pull, request.platform, request.login) => image?,
+            // A pull takes its time: nobody looks for a container that comes so long after.
+            () = caller.gone() => return Err(SingleError::Failed("nobody waits any more".to_owned())),
+        };
+        check(&config)?;
+        container::check(self.node(), &spec, &image.config).map_err(SingleError::Invalid)?;
+        let kept = config.spec.get_or_insert_default();
+        self.pin_namespaces(kept);
+        self.namespaces(kept)?;
+        self.check_payloads(&spec)?;
+        attachment::check(&config)?;
+        network::check_ports(&config)?;
+        let bits = random_bits().map_err(|error| SingleError::Failed(error.to_string()))?;
+        // The form of tasks' ids: both name containers.
+        let id = TaskId::from_random(bits).to_string();
+        let naming = self.shared.naming.lock().await;
+        config.name = name::bare(&config.name).to_owned();
+        if config.name.is_empty() {
+            config.name = name::make_up(bits, |name| self.is_taken(name));
+        } else {
+            name::check(&config.name).map_err(SingleError::Invalid)?;
+            if let Ok(other) = self.find(&config.name)
+                && other.name() == config.name
+            {
+                return Err(SingleError::Conflict(format!(
+                    "the name {:?} is that of container {}; remove or rename that first",
+                    config.name,
+                    container::short(&other.id)
+                )));
+            }
+        }
+        let _being_made = BeingMade::new(self, &id);
+        let image_config = image.config.to_string().unwrap_or_default();
+        let image_config = match &image.health_check {
+            None => image_config,
+            // Docker's addition, which the OCI's types leave out.
+            Some(check) => with_health_check(&image_config, check),
+        };
+        let mut record = ContainerRecord {
+            id: id.clone(),
+            config: Some(config),
+            created_at: now(),
+            state: Some(ContainerStateInfo::default()),
+            image_id: image.id.to_string(),
+            image_config,
+            ..ContainerRecord::default()
+        };
+        record.networks = self.place(&record).await?;
+        // Until it is whole: an agent that begins meanwhile takes away what there is of it.
+        record.set_removal(Removal::WithVolumes);
+        let failed = |error: shoal_image::ImageError| SingleError::Failed(error.to_string());
+        let snapshot = self.node().images.prepare_snapshot(&id, &image).await.map_err(failed)?;
+        if let Err(error) = self.shared.store.save(&record) {
+            // The first error tells more than one from cleaning up.
+            let _ = self.node().images.remove_snapshot(&id).await;
+            return Err(SingleError::Failed(format!("can't keep the container on disk: {error}")));
+        }
+        let single = Single::new(record);
+        // Whoever finds it waits until its volumes are filled, and nobody else does.
+        let busy = single.busy.lock().await;
+        lock(&self.shared.list).insert(id.clone(), single.clone());
+        drop(naming);
+        let made = container::make_volumes(self.node(), &id, &spec, &image.config, &snapshot).await;
+        // Mounted they are for its runs.
+        let (node, holder) = (self.node().clone(), id.clone());
+        let _ = tokio::task::spawn_blocking(move || node.volumes.release(&holder)).await;
+        if made.is_ok() {
+            self.change(&single, |record| record.set_removal(Removal::None));
+        }
+        drop(busy);
+        if let Err(error) = made {
+            self.remove(&single, false, true).await?;
+            return Err(SingleError::Failed(error));
+        }
+        self.note(&single, "create", &[]);
+        // While its start gets ready: a disk takes its time.
+        let (this, made) = (self.clone(), single.clone());
+        tokio::spawn(async move { this.keep_for_good(&made).await });
+        Ok(single)
+    }
+
+    pub(super) fn is_taken(&self, name: &str) -> bool {
+        self.all().iter().any(|one| one.name() == name)
+    }
+
+    async fn image(
+        &self,
+        config: &ContainerConfig,
+        pull: &str,
+        platform: Option<v1::Platform>,
+        login: Option<RegistryLogin>,
+    ) -> Result<Image, SingleError> {
+        let invalid = |error: &dyn std::fmt::Display| SingleError::Invalid(error.to_string());
+        let images = &self.node().images;
+        let name = config.spec.as_ref().map_or("", |spec| &spec.image);
+        let here = match config.service_id.is_empty() {
+            true => images.resolve(name).await,
+            false => container::images::here(self.node(), name).await,
+        };
+        let here = here.map_err(|error| invalid(&error))?;
+        let wanted = platform.as_ref().map(Platform::from);
+        // What is here for another platform is not what was asked for.
+        let here = here.filter(|image| match &wanted {
+            Some(wanted) => wanted.rank(&image.platform).is_some(),
+            None => !container::images::is_wrong_one(name, &image.manifest_digest, &image.platform),
+        });
+        let reference = || Reference::from_str(name).map_err(|error| invalid(&error));
+        match (pull, here) {
+            ("" | "missing" | "never", Some(image)) => Ok(image),
+            ("never", None) => Err(SingleError::Failed(match &wanted {
+                None => format!("no such image: {name}"),
+                Some(wanted) => format!("no such image for {wanted}: {name}"),
+            })),
+            ("" | "missing", None) | ("always", _) => {
+                let platform = wanted.unwrap_or_else(Platform::host);
+                let logins = self.node().logins(login);
+                let pulled = images.pull(&reference()?, &platform, &logins, |_| {}).await;
+                pulled.map_err(|error| SingleError::Failed(error.to_string()))
+            }
+            (other, _) => Err(SingleError::Invalid(format!(
+                "pull policy {other:?} is unknown; there are missing, always and never"
+            ))),
+        }
+    }
+
+    pub(crate) async fn rename(&self, single: &Single, name: &str) -> Result<(), SingleError> {
+        let _naming = self.shared.naming.lock().await;
+        let name = name::bare(name);
+        name::check(name).map_err(SingleError::Invalid)?;
+        if self.is_taken(name) {
+            return Err(SingleError::Conflict(format!("the name {name:?} is taken")));
+        }
+        let old = single.name();
+        self.change(single, |record| {
+            record.config.get_or_insert_default().name = name.to_owned();
+        });
+        self.note(single, "rename", &[("oldName", format!("/{old}"))]);
+        self.apply_network().await;
+        self.shared.placing.notify_one();
+        Ok(())
+    }
+}
+
+/// Until it is dropped the managers may know of the container before its record is there; after it
+/// they forget one that has none.
+struct BeingMade<'a> {
+    singles: &'a Singles,
+    id: &'a str,
+}
+
+impl<'a> BeingMade<'a> {
+    fn new(singles: &'a Singles, id: &'a str) -> Self {
+        lock(&singles.shared.being_made).insert(id.to_owned());
+        Self { singles, id }
+    }
+}
+
+impl Drop for BeingMade<'_> {
+    fn drop(&mut self) {
+        lock(&self.singles.shared.being_made).remove(self.id);
+        self.singles.shared.placing.notify_one();
+    }
+}
+
+/// What can't be so together.
+pub(super) fn check(config: &ContainerConfig) -> Result<(), SingleError> {
+    let restart = config.restart.unwrap_or_default();
+    if config.auto_remove && restart.condition() != ContainerRestart::No {
+        return Err(SingleError::Invalid(
+            "a container that is removed when it ends (--rm) can't be restarted (--restart)"
+                .to_owned(),
+        ));
+    }
+    let limits = config.spec.as_ref().and_then(|spec| spec.limits.as_ref());
+    if limits.is_some_and(|limits| {
+        limits.nano_cpus > 0 && (limits.cpu_quota > 0 || limits.cpu_period > 0)
+    }) {
+        return Err(SingleError::Invalid(
+            "cpus says the same as cpu-quota with cpu-period: a container has one of the two"
+                .to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+fn with_health_check(config: &str, check: &shoal_image::HealthCheck) -> String {
+    let Ok(mut value) = serde_json::from_str::<serde_json::Value>(config) else {
+        return config.to_owned();
+    };
+    let nanos = |duration: std::time::Duration| u64::try_from(duration.as_nanos()).unwrap_or(0);
+    value["config"]["Healthcheck"] = serde_json::json!({
+        "Test": check.test,
+        "Interval": nanos(check.interval),
+        "Timeout": nanos(check.timeout),
+        "StartPeriod": nanos(check.start_period),
+        "StartInterval": nanos(check.start_interval),
+        "Retries": check.retries,
+    });
+    value.to_string()
+}

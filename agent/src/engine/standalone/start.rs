@@ -1,0 +1,292 @@
+//! Starts a container: namespaces, address, ports, the container itself, its command.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use oci_spec::image::ImageConfiguration;
+use shoal_proto::api::time::timestamp;
+use shoal_proto::v1::{ContainerRecord, ContainerStatus, Removal};
+use shoal_runtime::{ConsoleReader, ConsoleWriter, ContainerState, Namespace};
+
+use super::exit::{Ending, Request, Run};
+use super::{Single, SingleError, Singles, lock, now, supervisor};
+use crate::engine::container::{self, Place, StartError, Wanted};
+
+/// Why it could not be started, with Docker's exit code: 127 for a command that is not there, 126
+/// for one that can't be executed, 125 for all else.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) code: i32,
+    pub(crate) message: String,
+}
+
+impl From<SingleError> for Failure {
+    fn from(error: SingleError) -> Self {
+        Self { code: 125, message: error.to_string() }
+    }
+}
+
+impl From<String> for Failure {
+    fn from(message: String) -> Self {
+        Self { code: 125, message }
+    }
+}
+
+impl From<StartError> for Failure {
+    fn from(error: StartError) -> Self {
+        match error {
+            StartError::Exec { code, message } => Self { code, message },
+            StartError::Setup(message) => message.into(),
+        }
+    }
+}
+
+/// Both directions of a container's standard streams.
+pub(crate) type Console = (ConsoleReader, ConsoleWriter);
+
+impl Singles {
+    /// Starts it, attached before its command runs where asked: `Some(true)` with its standard
+    /// input. Fine when it runs already, and then not attached.
+    pub(crate) async fn start(
+        &self,
+        single: &Arc<Single>,
+        attach: Option<bool>,
+    ) -> Result<Option<Console>, Failure> {
+        let request = single.requests.next();
+        let _busy = single.busy.lock().await;
+        self.start_new(single, request, attach).await
+    }
+
+    /// Ends the run that there is, and begins another.
+    pub(crate) async fn restart(
+        &self,
+        single: &Arc<Single>,
+        grace: Option<Duration>,
+        signal: Option<i32>,
+    ) -> Result<(), Failure> {
+        let request = single.requests.next();
+        let busy = single.busy.lock().await;
+        if single.requests.is_cancelled(request) {
+            return Err(killed());
+        }
+        // An agent that begins meanwhile brings it up again.
+        self.change(single, |record| {
+            record.restarting = true;
+            record.stopping = Some(super::stop::pending(grace, signal));
+        });
+        self.stop_now(single, grace, signal, Ending::Replace).await;
+        let started = self.start_new(single, request, None).await;
+        self.change(single, |record| record.restarting = false);
+        drop(busy);
+        match started {
+            Ok(_) => self.note(single, "restart", &[]),
+            // The keeper of the run before has left that to the next.
+            Err(_) => self.remove_ended(single).await,
+        }
+        started.map(drop)
+    }
+
+    /// With [`Single::busy`] held.
+    async fn start_new(
+        &self,
+        single: &Arc<Single>,
+        request: Request,
+        attach: Option<bool>,
+    ) -> Result<Option<Console>, Failure> {
+        if single.record().removal() != Removal::None {
+            return Err("the container is marked for removal".to_owned().into());
+        }
+        if single.state().status() == ContainerStatus::Paused {
+            return Err("the container is paused; unpause it".to_owned().into());
+        }
+        if single.is_up() {
+            return Ok(None);
+        }
+        // At one time: a kill comes before this, or finds the run and the start that it is to end.
+        let mut was_stopped = None;
+        self.change(single, |record| {
+            if !single.requests.is_cancelled(request) {
+                *lock(&single.run) = Arc::default();
+                was_stopped = Some(std::mem::take(&mut record.stopped_by_user));
+                (record.restarting, record.stopping) = (true, None);
+            }
+        });
+        let was_stopped = was_stopped.ok_or_else(killed)?;
+        let started = self.start_once(single, attach, None).await;
+        if started.is_err() {
+            self.change(single, |record| record.stopped_by_user |= was_stopped);
+            // The disk may have been told that it runs.
+            self.keep_for_good(single).await;
+        }
+        let console = started?;
+        self.change_state(single, |state| state.restart_count = 0);
+        supervisor::spawn(self, single);
+        Ok(console)
+    }
+
+    /// On a failure nothing of the run remains, and the state says why. `run` is given where its
+    /// policy is to try again.
+    pub(super) async fn start_once(
+        &self,
+        single: &Arc<Single>,
+        attach: Option<bool>,
+        run: Option<&Run>,
+    ) -> Result<Option<Console>, Failure> {
+        let started = self.try_start(single, attach).await;
+        // Whatever step the kill has broken.
+        let started = started.map_err(|failure| if is_killed(single) { killed() } else { failure });
+        if let Err(failure) = &started {
+            self.release(single).await;
+            self.change_with_state(single, |record| {
+                let mut state = record.state.clone().unwrap_or_default();
+                state.pid = 0;
+                state.exit_code = failure.code;
+                state.error.clone_from(&failure.message);
+                state.finished_at = now();
+                let again = run.is_some_and(|run| supervisor::is_to_restart(record, &state, run));
+                state.set_status(match state.started_at {
+                    _ if again => ContainerStatus::Restarting,
+                    Some(_) => ContainerStatus::Exited,
+                    None => ContainerStatus::Created,
+                });
+                record.state = Some(state);
+                record.restarting = false;
+            });
+        }
+        started
+    }
+
+    async fn try_start(
+        &self,
+        single: &Arc<Single>,
+        attach: Option<bool>,
+    ) -> Result<Option<Console>, Failure> {
+        let node = self.node();
+        let record = single.record();
+        let config = record.config.clone().unwrap_or_default();
+        let image: ImageConfiguration = serde_json::from_str(&record.image_config)
+            .map_err(|error| format!("the container's image configuration: {error}"))?;
+        // What a run that a crash ended has left.
+        self.release(single).await;
+        let snapshot = node.images.snapshot(&single.id).await.map_err(|error| error.to_string())?;
+        let (snapshot, _) = snapshot.ok_or_else(|| "its files are gone".to_owned())?;
+        let places = self.places(single).await?;
+        self.claim_ports(single).await?;
+        let mut spec = config.spec.clone().unwrap_or_default();
+        let networks = places.iter().map(|place| (&place.network, place.address));
+        let mut place = Place::on(container::uts_name(&single.id, &spec), networks);
+        place.namespaces = self.namespaces(&spec)?;
+        place.files = self.give(&record, &mut spec, &image, &snapshot, &place.namespaces).await?;
+        let wanted = Wanted {
+            id: &single.id,
+            name: &config.name,
+            spec: &spec,
+            image: &image,
+            place: &place,
+            console_size: (config.console_columns, config.console_rows),
+        };
+        let mut interfaces = Vec::new();
+        let is_attached = place.namespaces.network == Namespace::Private;
+        self.change(single, |record| {
+            record.attached = is_attached;
+            // From here on there may be a run that no record tells of.
+            record.restarting = true;
+        });
+        if is_attached {
+            // Before its interface is there, so that no packet of its own is ahead of the rules.
+            match places.is_empty() {
+                true => self.apply_network().await,
+                false => self.require_network().await?,
+            }
+            self.shared.placing.notify_one();
+            interfaces = self.interfaces(&places).await?;
+        }
+        let attached = async {
+            // A full disk must not keep out the container that comes to make room.
+            self.keep_for_good(single).await;
+            if is_killed(single) {
+                return Err(StartError::Setup(killed().message));
+            }
+            match attach {
+                Some(input) => Ok(Some(node.runtime.attach_awaited(&single.id, input).await?)),
+                None => Ok(None),
+            }
+        };
+        let started = container::start(node, &wanted, snapshot, &interfaces, attached).await?;
+        container::hook::run(node, &single.id, "post_start", &spec.post_start, None).await?;
+        self.change_with_state(single, |record| {
+            record.args = started.args;
+            begin_run(record, started.pid, SystemTime::now());
+        });
+        Ok(started.held)
+    }
+
+    /// Records a run that an agent before this one has begun, and has not come to record.
+    pub(super) async fn find_run(&self, single: &Single) {
+        use ContainerStatus::{Paused, Restarting, Running};
+        let record = single.record();
+        let state = single.state();
+        if !record.restarting || matches!(state.status(), Running | Paused) {
+            return;
+        }
+        let (pid, started_at) = match container::state(self.node(), &single.id).await {
+            Ok(ContainerState::Running { pid, started_at }) => (pid, started_at),
+            // The run before may be there still.
+            Ok(ContainerState::Exited(exit))
+                if state.finished_at != Some(timestamp(exit.finished_at)) =>
+            {
+                (0, exit.finished_at)
+            }
+            // Its policy starts it again.
+            _ if state.status() == Restarting => {
+                return self.change(single, |record| record.restarting = false);
+            }
+            // It was killed on its way up.
+            _ if record.stopped_by_user => {
+                self.release(single).await;
+                return self.change(single, |record| record.restarting = false);
+            }
+            _ => return,
+        };
+        self.change_with_state(single, |record| begin_run(record, pid, started_at));
+    }
+
+    /// Takes apart what a run has of the host's; files and log stay.
+    pub(super) async fn release(&self, single: &Single) {
+        let node = self.node();
+        crate::engine::task::release_run(node, &single.id).await;
+        let record = single.record();
+        if record.attached || !record.address.is_empty() || !record.ports.is_empty() {
+            self.change(single, |record| {
+                record.attached = false;
+                record.address.clear();
+                record.ports.clear();
+            });
+            self.apply_network().await;
+            self.shared.placing.notify_one();
+        }
+    }
+}
+
+/// Of one that is being started: a stop waits for its turn, and a kill does not.
+fn is_killed(single: &Single) -> bool {
+    single.run().ending() == Ending::Stop
+}
+
+fn killed() -> Failure {
+    "the container was killed meanwhile, and stays stopped".to_owned().into()
+}
+
+fn begin_run(record: &mut ContainerRecord, pid: u32, started_at: SystemTime) {
+    record.restarting = false;
+    let state = record.state.get_or_insert_default();
+    state.set_status(ContainerStatus::Running);
+    state.pid = pid;
+    state.exit_code = 0;
+    state.oom_killed = false;
+    state.error.clear();
+    state.started_at = Some(timestamp(started_at));
+    state.finished_at = None;
+    state.health = 0;
+    state.health_output.clear();
+}

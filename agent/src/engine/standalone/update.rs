@@ -1,0 +1,181 @@
+//! Other limits, or another restart policy, for a container that is there.
+
+use shoal_proto::v1::{ContainerLimits, ContainerStatus, UpdateContainerRequest};
+use shoal_runtime::spec::{self, ContainerOptions};
+
+use super::exit::Ending;
+use super::{Single, SingleError, Singles, create, supervisor};
+use crate::engine::container::{self, blocking};
+
+impl Singles {
+    pub(crate) async fn update(
+        &self,
+        single: &Single,
+        request: UpdateContainerRequest,
+    ) -> Result<(), SingleError> {
+        let _busy = single.between_starts().await;
+        let mut config = single.record().config.unwrap_or_default();
+        let restart = request.restart.or(config.restart);
+        config.restart = restart;
+        let is_limited = request.limits.is_some();
+        let spec = config.spec.get_or_insert_default();
+        if let Some(new) = request.limits {
+            spec.limits = Some(merged(spec.limits.take().unwrap_or_default(), new));
+        }
+        let limits = spec.limits.clone();
+        create::check(&config)?;
+        if is_limited && let Some(limits) = &limits {
+            self.hold(single, limits).await?;
+        }
+        self.change(single, |record| {
+            let config = record.config.get_or_insert_default();
+            config.restart = restart;
+            config.spec.get_or_insert_default().limits = limits;
+        });
+        // Its wait for the next run may be long.
+        let (state, run) = (single.state(), single.run());
+        if state.status() == ContainerStatus::Restarting
+            && !supervisor::is_to_restart(&single.record(), &state, &run)
+        {
+            run.end(Ending::Stop);
+            single.until(|_| !single.is_up()).await;
+        }
+        self.note(single, "update", &[]);
+        Ok(())
+    }
+
+    /// Holds it to the limits, when it runs.
+    async fn hold(&self, single: &Single, limits: &ContainerLimits) -> Result<(), SingleError> {
+        let mut options = ContainerOptions::default();
+        container::limit(&mut options, limits).map_err(SingleError::Invalid)?;
+        let mut resources =
+            spec::resources(&options).map_err(|error| SingleError::Invalid(error.to_string()))?;
+        // Devices stay as they are.
+        resources.set_devices(None);
+        // Between two runs there is nothing to limit: the next one begins with them.
+        if !matches!(single.state().status(), ContainerStatus::Running | ContainerStatus::Paused) {
+            return Ok(());
+        }
+        let (runtime, id) = (self.node().runtime.clone(), single.id.clone());
+        blocking(move || runtime.update(&id, &resources))
+            .await
+            .map_err(|error| SingleError::Failed(error.to_string()))
+    }
+}
+
+fn is_given<T: Default + PartialEq>(value: &T) -> bool {
+    *value != T::default()
+}
+
+/// The fields that are given.
+macro_rules! take {
+    ($own:ident <- $new:ident: $($field:ident),*) => {$(
+        if is_given(&$new.$field) {
+            $own.$field = $new.$field;
+        }
+    )*};
+}
+
+/// What is given replaces what there was.
+fn merged(mut own: ContainerLimits, new: ContainerLimits) -> ContainerLimits {
+    // What it was, said or not; it follows a memory limit that is above it.
+    let swap = match own.memory_swap_bytes {
+        0 => own.memory_bytes.saturating_mul(2),
+        set => set,
+    };
+    if new.memory_bytes != 0 {
+        own.memory_swap_bytes = if (0..new.memory_bytes).contains(&swap) { 0 } else { swap };
+    }
+    take!(
+        own <- new:
+        memory_bytes,
+        memory_swap_bytes,
+        memory_reservation_bytes,
+        memory_swappiness,
+        nano_cpus,
+        cpu_shares,
+        cpu_quota,
+        cpu_period,
+        cpuset_cpus,
+        cpuset_mems,
+        pids
+    );
+    if let Some(new) = new.block_io {
+        let own = own.block_io.get_or_insert_default();
+        take!(
+            own <- new:
+            weight,
+            read_bytes,
+            write_bytes,
+            read_operations,
+            write_operations,
+            device_weights
+        );
+    }
+    own
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::{BlockIo, ContainerConfig, ContainerSpec, DeviceLimit};
+
+    use super::*;
+
+    fn memory(memory_bytes: i64, memory_swap_bytes: i64) -> ContainerLimits {
+        ContainerLimits { memory_bytes, memory_swap_bytes, ..ContainerLimits::default() }
+    }
+
+    #[test]
+    fn the_limit_of_swap_stays_unless_the_memory_outgrows_it() {
+        for (own, new, expected) in [
+            ((50, 0), (60, 0), (60, 100)),
+            ((50, 0), (200, 0), (200, 0)),
+            ((50, 60), (40, 0), (40, 60)),
+            ((50, 60), (100, 0), (100, 0)),
+            ((50, -1), (100, 0), (100, -1)),
+            ((0, 0), (100, 0), (100, 0)),
+            ((50, 60), (55, 70), (55, 70)),
+            ((50, 60), (0, 70), (50, 70)),
+        ] {
+            let found = merged(memory(own.0, own.1), memory(new.0, new.1));
+            assert_eq!(found, memory(expected.0, expected.1), "{own:?} {new:?}");
+        }
+    }
+
+    #[test]
+    fn what_is_not_named_stays() {
+        let rate = DeviceLimit { path: "/dev/sda".to_owned(), rate: 5 };
+        let own = ContainerLimits {
+            cpu_quota: 5000,
+            pids: 7,
+            block_io: Some(BlockIo { read_bytes: vec![rate.clone()], ..BlockIo::default() }),
+            ..ContainerLimits::default()
+        };
+        let new = ContainerLimits {
+            cpu_period: 10_000,
+            pids: -1,
+            block_io: Some(BlockIo { weight: 300, ..BlockIo::default() }),
+            ..ContainerLimits::default()
+        };
+        let found = merged(own, new);
+        assert_eq!((found.cpu_quota, found.cpu_period, found.pids), (5000, 10_000, -1));
+        let block_io = BlockIo { weight: 300, read_bytes: vec![rate], ..BlockIo::default() };
+        assert_eq!(found.block_io, Some(block_io));
+    }
+
+    #[test]
+    fn one_of_the_ways_to_say_how_much_processor_time_is_enough() {
+        let config = |limits| {
+            let spec = ContainerSpec { limits: Some(limits), ..ContainerSpec::default() };
+            ContainerConfig { spec: Some(spec), ..ContainerConfig::default() }
+        };
+        let own = ContainerLimits { nano_cpus: 1, ..ContainerLimits::default() };
+        assert!(create::check(&config(own.clone())).is_ok());
+        for new in [
+            ContainerLimits { cpu_quota: 5000, ..ContainerLimits::default() },
+            ContainerLimits { cpu_period: 5000, ..ContainerLimits::default() },
+        ] {
+            assert!(create::check(&config(merged(own.clone(), new))).is_err());
+        }
+    }
+}

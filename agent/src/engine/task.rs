@@ -1,0 +1,272 @@
+//! The tasks of this node. Each has a worker that takes it through its states and ends with it;
+//! here is who they are and what they are told.
+
+mod assignments;
+mod cleanup;
+mod container;
+mod fencing;
+mod orphaned;
+pub(crate) mod payloads;
+mod project_files;
+mod stop;
+mod storage_reuse;
+mod template;
+mod volumes_from;
+mod worker;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_core::lookup::{self, LookupError, Named};
+use shoal_proto::v1::{Assignments, Task, TaskState};
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+
+pub(crate) use assignments::{Assigned, ClusterView, mtu, port};
+pub(crate) use cleanup::{collect_garbage, forget_files, release_run};
+pub(crate) use container::{described, name, settings};
+pub(crate) use stop::{Restarts, stop_by_hand};
+pub(crate) use template::fill_in;
+
+use crate::engine::node::Node;
+
+/// The task of this node whose container a name or a whole id means.
+///
+/// # Errors
+/// None is called so, or several are.
+pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
+    use shoal_proto::v1::assignment_change::Change;
+    let assigned = node.statuses.assignments().changes;
+    let short = assigned.iter().filter_map(|change| match &change.change {
+        Some(Change::Frontend(service)) => Some((&*service.service_id, &*service.short_name)),
+        _ => None,
+    });
+    let short: BTreeMap<&str, &str> = short.collect();
+    let tasks = assigned.iter().filter_map(|change| match &change.change {
+        Some(Change::Task(task)) => Some(task),
+        _ => None,
+    });
+    let named = tasks.map(|task| {
+        let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
+        let named = Named {
+            id: task.id.clone(),
+            service: &task.service_name,
+            short: short.get(&*task.service_id).copied().unwrap_or(&task.service_name),
+            container: spec.map_or("", |spec| &spec.name),
+            slot: task.slot,
+            desired: task.desired_state(),
+            state: node.statuses.status(&task.id).unwrap_or_default().state(),
+            made: task.meta.map_or(0, |meta| meta.created_version),
+        };
+        (named, task)
+    });
+    lookup::named(text, named).cloned()
+}
+
+/// The task that only one id of this node's begins like. A node does not know all names, and a task can end and begin until
+/// its id begins like a short one: so less than six characters mean none.
+pub(crate) fn find_by_id(node: &Node, text: &str) -> Option<Task> {
+    const SHORTEST: usize = 6;
+    let mut matching = all(node).into_iter().filter(|task| task.id.starts_with(text));
+    matching.next().filter(|_| text.len() >= SHORTEST && matching.next().is_none())
+}
+
+/// The tasks that this node was assigned.
+pub(crate) fn all(node: &Node) -> Vec<Task> {
+    use shoal_proto::v1::assignment_change::Change;
+    let changes = node.statuses.assignments().changes.into_iter();
+    let tasks = changes.filter_map(|change| match change.change {
+        Some(Change::Task(task)) => Some(task),
+        _ => None,
+    });
+    tasks.collect()
+}
+
+/// All workers.
+pub(crate) struct Tasks {
+    node: Node,
+    assigned: Assigned,
+    workers: BTreeMap<String, Worker>,
+}
+
+struct Worker {
+    task: Task,
+    desired: watch::Sender<TaskState>,
+    /// Says who has one of the ports that the node had picked for it.
+    overtaken: watch::Sender<Option<String>>,
+    handle: JoinHandle<()>,
+}
+
+impl Worker {
+    fn as_last_wanted(&self) -> Task {
+        Task { desired_state: (*self.desired.borrow()).into(), ..self.task.clone() }
+    }
+}
+
+impl Tasks {
+    pub(crate) fn new(node: Node) -> Self {
+        Self { node, assigned: Assigned::default(), workers: BTreeMap::new() }
+    }
+
+    /// Goes on with what an agent before this one was assigned.
+    pub(crate) async fn resume(&mut self) {
+        let kept = self.node.statuses.assignments();
+        if !kept.changes.is_empty() {
+            self.apply(vec![kept]).await;
+        }
+    }
+
+    /// Brings the node to what a manager has assigned: the network first, so that no task starts
+    /// without its rules and no endpoint stops before others have been told.
+    pub(crate) async fn apply(&mut self, assignments: Vec<Assignments>) {
+        let epoch = self.assigned.epoch();
+        assignments.into_iter().for_each(|one| self.assigned.take(one));
+        self.assigned.note_ends(|task| self.node.statuses.status(task));
+        self.keep_payloads();
+        let hostname = |task: &Task| template::hostname(&self.node, task);
+        let given = |task: &str| self.node.ports.of(task);
+        let own = self.node.id.to_string();
+        self.node.hosts.retain(self.assigned.peer_addresses());
+        let find = |host: &str| self.node.hosts.address(host);
+        let desired = self.assigned.network(&own, self.node.address, hostname, given, find);
+        let trouble = match self.node.fabric.set_cluster(desired).await {
+            Ok(report) => {
+                for error in report.ports {
+                    tracing::warn!(%error, "a published port");
+                }
+                report
+                    .overlay
+                    .map(|error| format!("containers on other nodes can't be reached: {error}"))
+            }
+            Err(error) => Some(format!("the node's network is not as it should be: {error}")),
+        };
+        if let Some(words) = &trouble {
+            tracing::error!("{words}");
+        }
+        self.node.network_trouble.send_replace(trouble);
+        self.node.cluster.send_if_modified(|known| {
+            let now = self.assigned.view(&own);
+            let differs = *known != now;
+            *known = now;
+            differs
+        });
+        let gone = self.workers.iter().filter(|(id, _)| !self.assigned.tasks().contains_key(*id));
+        let gone: Vec<Task> = gone.map(|(_, worker)| worker.as_last_wanted()).collect();
+        if self.assigned.epoch() != epoch {
+            orphaned::keep_volumes(&self.node, &gone, self.assigned.tasks()).await;
+        }
+        for task in gone {
+            self.forget(&task.id);
+        }
+        // Before the workers: what they pick must not be what a service has just published.
+        if let Err(error) = self.node.statuses.save_assignments(self.assigned.to_message()) {
+            tracing::warn!(%error, "can't keep the assignments on disk");
+        }
+        for (id, task) in self.assigned.tasks() {
+            match self.workers.get(id) {
+                Some(worker) => {
+                    worker.desired.send_replace(storage_reuse::desired(task));
+                    if let Some(by) = self.assigned.overtaken(&own, task, &self.node.ports.of(id)) {
+                        worker.overtaken.send_replace(Some(by));
+                    }
+                }
+                None => {
+                    let worker = start(self.node.clone(), task.clone(), self.assigned.clone());
+                    self.workers.insert(id.clone(), worker);
+                }
+            }
+        }
+        self.leave_layers().await;
+    }
+
+    /// What has come goes into memory, and never on a disk.
+    fn keep_payloads(&mut self) {
+        // What finds no room is tried again with the next assignment.
+        self.assigned.hand_over(|payload| {
+            let kept = self.node.payloads.keep(payload);
+            if let Err(error) = &kept {
+                let name = payload.spec.as_ref().map(|spec| spec.name.as_str());
+                tracing::error!(%error, name, "can't keep a secret or config in memory");
+            }
+            kept.is_ok()
+        });
+        if let Err(error) = self.node.payloads.retain(&self.assigned.payloads()) {
+            tracing::warn!(%error, "can't forget a secret or config");
+        }
+    }
+
+    /// Takes away what ended tasks have left and nobody comes for any more.
+    async fn leave_layers(&self) {
+        for id in self.node.images.snapshots().await.unwrap_or_default() {
+            let is_over = self.workers.get(&id).is_some_and(|worker| worker.handle.is_finished());
+            if let Some(task) = self.assigned.tasks().get(&id).filter(|_| is_over) {
+                storage_reuse::leave(&self.node, task, storage_reuse::desired(task)).await;
+            }
+        }
+    }
+
+    /// The manager has forgotten the task: stop it if it still runs, then forget it here too.
+    fn forget(&mut self, id: &str) {
+        let Some(worker) = self.workers.remove(id) else { return };
+        worker.desired.send_replace(TaskState::Remove);
+        let node = self.node.clone();
+        let id = id.to_owned();
+        node.leaving().insert(id.clone(), worker.task);
+        tokio::spawn(async move {
+            // A worker that panicked has ended as well.
+            let _ = worker.handle.await;
+            node.leaving().remove(&id);
+            cleanup::forget(&node, &id).await;
+        });
+    }
+
+    /// Stops all containers with their host. What becomes of their slots the managers decide as after a crash.
+    pub(crate) async fn end_all(&self) {
+        let mut ends = JoinSet::new();
+        for worker in self.running() {
+            worker.handle.abort();
+            let (node, task) = (self.node.clone(), worker.task.clone());
+            ends.spawn(async move { stop::stop(&node, &task, None, None).await });
+        }
+        while ends.join_next().await.is_some() {}
+    }
+
+    /// How long that may take.
+    pub(crate) fn longest_stop(&self) -> Duration {
+        let specs =
+            self.running().filter_map(|worker| worker.task.spec.as_ref()?.container.as_ref());
+        specs.map(crate::engine::container::longest_stop).max().unwrap_or_default()
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Worker> {
+        self.workers.values().filter(|worker| !worker.handle.is_finished())
+    }
+
+    /// Whether any container may still run.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.running().next().is_none()
+    }
+
+    /// Of those that an agent before this one was assigned, the ones that may have a container.
+    pub(crate) fn begun(&self) -> BTreeSet<String> {
+        let mut tasks = self.kept();
+        tasks.retain(|id| {
+            let status = self.node.statuses.status(id).unwrap_or_default();
+            !status.state().is_terminal()
+        });
+        tasks
+    }
+
+    /// Tasks that an agent before this one was assigned.
+    pub(crate) fn kept(&self) -> BTreeSet<String> {
+        all(&self.node).into_iter().map(|task| task.id).collect()
+    }
+}
+
+fn start(node: Node, task: Task, assigned: Assigned) -> Worker {
+    let (desired, wanted) = watch::channel(storage_reuse::desired(&task));
+    let (overtaken, lost) = watch::channel(None);
+    let networks = assigned.networks().clone();
+    let handle = tokio::spawn(worker::run(node, task.clone(), networks, wanted, lost));
+    Worker { task, desired, overtaken, handle }
+}

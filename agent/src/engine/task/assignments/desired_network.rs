@@ -1,0 +1,310 @@
+//! The network that a node's assignments ask for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use shoal_network as net;
+use shoal_proto::net::dual_stack::Pairs;
+use shoal_proto::v1::{
+    Container, Endpoint, Network, NetworkAttachment, NetworkAttachmentSpec, Peer, PortProtocol,
+    PortSpec, PublishMode, ServiceFrontend, Task,
+};
+
+use super::Assigned;
+use crate::engine::container::{self, etc_files};
+
+impl Assigned {
+    /// What the network should be for it, with the tasks' host names, the ports that the node has given them, and
+    /// the addresses of other nodes' hosts.
+    pub(crate) fn network(
+        &self,
+        own: &str,
+        address: Option<Ipv4Addr>,
+        hostname: impl Fn(&Task) -> String,
+        given: impl Fn(&str) -> Vec<PortSpec>,
+        find: impl Fn(&str) -> Option<Ipv4Addr>,
+    ) -> net::Desired {
+        let live = self.tasks.values().filter(|task| {
+            !task.status.as_ref().is_some_and(|status| status.state().is_terminal())
+        });
+        let endpoints = self.by_service();
+        let services = self.frontends.values().map(|service| {
+            (service, endpoints.get(service.service_id.as_str()).map_or(&[][..], Vec::as_slice))
+        });
+        let alone = services
+            .clone()
+            .flat_map(|(service, endpoints)| self.alone(service, endpoints, own, &given));
+        net::Desired {
+            networks: self.networks.values().filter_map(network).collect(),
+            // The services last: an address is called after the last that has it.
+            services: alone
+                .chain(services.map(|(service, endpoints)| self.service(service, endpoints, own)))
+                .collect(),
+            containers: live.map(|task| container(task, hostname(task))).collect(),
+            elsewhere: self.elsewhere(own),
+            held: self.held().filter_map(|held| self::address(&held.address)).collect(),
+            overlay: address.map(|address| self.overlay(own, address, find)),
+        }
+    }
+
+    /// The endpoints of each service that take connections, in the order of their slots.
+    fn by_service(&self) -> BTreeMap<&str, Vec<&Endpoint>> {
+        let mut services: BTreeMap<&str, Vec<&Endpoint>> = BTreeMap::new();
+        for endpoint in self.endpoints.values().filter(|endpoint| endpoint.takes_connections) {
+            services.entry(&endpoint.service_id).or_default().push(endpoint);
+        }
+        services.values_mut().for_each(|all| all.sort_by_key(|endpoint| endpoint.slot));
+        services
+    }
+
+    /// All that tasks and single containers have of networks.
+    fn held(&self) -> impl Iterator<Item = &NetworkAttachment> {
+        let tasks = self.endpoints.values().flat_map(|endpoint| &endpoint.networks);
+        tasks.chain(self.containers.values().flat_map(|one| &one.networks))
+    }
+
+    /// Single containers of other nodes that run.
+    fn elsewhere(&self, own: &str) -> Vec<net::Container> {
+        let others = self.containers.values().filter(|one| one.node_id != own && one.running);
+        let container = |one: &Container| net::Container {
+            id: one.id.clone(),
+            names: one.names.iter().filter(|name| !is_of_world(name)).cloned().collect(),
+            service: String::new(),
+            dns: Vec::new(),
+            links: BTreeMap::new(),
+            attachments: one.networks.iter().filter_map(attachment).map(of_networks).collect(),
+        };
+        others.map(container).collect()
+    }
+
+    /// The other nodes, and the way to the containers there.
+    fn overlay(
+        &self,
+        own: &str,
+        address: Ipv4Addr,
+        find: impl Fn(&str) -> Option<Ipv4Addr>,
+    ) -> net::Overlay {
+        let place = |peer: &Peer| Some((peer.node_id.clone(), find(&peer.address)?));
+        // Another agent's containers on this host are reached as the host's own.
+        let elsewhere = |(_, outer): &(String, Ipv4Addr)| *outer != address;
+        let nodes: BTreeMap<String, Ipv4Addr> =
+            self.peers.values().filter_map(place).filter(elsewhere).collect();
+        let places = self.endpoints.values().map(|place| (&place.node_id, &place.networks));
+        let single = self.containers.values().map(|one| (&one.node_id, &one.networks));
+        let places = places.chain(single).filter(|(node, _)| *node != own);
+        let mut routes = BTreeMap::new();
+        for (held, node) in places.filter_map(|(node, held)| Some((held, *nodes.get(node)?))) {
+            let known = held.iter().filter(|held| self.networks.contains_key(&held.network_id));
+            routes.extend(known.filter_map(|held| Some((self::address(&held.address)?, node))));
+        }
+        let peers = self.peers.values().filter_map(|peer| {
+            let port = peer.address.rsplit(':').next()?.parse().ok()?;
+            Some((*nodes.get(&peer.node_id)?, net::Peer { port, is_silent: peer.silent }))
+        });
+        net::Overlay { own: address, peers: peers.collect(), routes }
+    }
+
+    /// The first with a way out of the highest priority, as its interfaces have it.
+    fn way_out(
+        &self,
+        held: &[NetworkAttachment],
+        attached: &[NetworkAttachmentSpec],
+    ) -> Option<String> {
+        let is_internal = |id: &String| {
+            let spec = self.networks.get(id).and_then(|network| network.spec.as_ref());
+            spec.is_some_and(|spec| spec.internal)
+        };
+        let priority = |id: &String| {
+            let attached = attached.iter().find(|attached| attached.network_id == *id);
+            let interface = attached.and_then(|attached| attached.interface.as_ref());
+            interface.map_or(0, |interface| interface.gateway_priority)
+        };
+        let fit = held.iter().map(|held| &held.network_id).filter(|id| !is_internal(id));
+        // Of equals the last would be taken.
+        fit.rev().max_by_key(|id| priority(id)).cloned()
+    }
+
+    /// Each task of the node that was given ports, as a service by itself: they lead to no other.
+    fn alone(
+        &self,
+        service: &ServiceFrontend,
+        endpoints: &[&Endpoint],
+        own: &str,
+        given: &impl Fn(&str) -> Vec<PortSpec>,
+    ) -> Vec<net::Service> {
+        let here = endpoints.iter().filter(|endpoint| endpoint.node_id == own);
+        let alone = |endpoint: &&Endpoint| {
+            let task = self.tasks.get(&endpoint.task_id)?;
+            let ports = given(&task.id);
+            if ports.is_empty() || self.overtaken(own, task, &ports).is_some() {
+                return None;
+            }
+            // One that its container has in any case.
+            let name = format!("{}.{}.{}", task.service_name, task.slot, task.id);
+            Some(net::Service {
+                id: task.id.clone(),
+                name: name.clone(),
+                short_name: name,
+                ports: ports.iter().filter_map(port).collect(),
+                endpoints: vec![self.endpoint(service, endpoint, own)],
+                ..net::Service::default()
+            })
+        };
+        here.filter_map(alone).collect()
+    }
+
+    /// Says who has a port by now that the node had given to a task: a service that was published
+    /// before the managers knew of that.
+    pub(crate) fn overtaken(&self, own: &str, task: &Task, given: &[PortSpec]) -> Option<String> {
+        let mut others =
+            self.frontends.values().filter(|service| service.service_id != task.service_id);
+        let here = self.endpoints.values().filter(|endpoint| endpoint.node_id == own);
+        let here = here.filter(|endpoint| endpoint.takes_connections);
+        let here: BTreeSet<&str> = here.map(|endpoint| endpoint.service_id.as_str()).collect();
+        others.find_map(|service| {
+            let mut open = service.ports.iter().filter(|port| {
+                port.published_port != 0
+                    && (port.mode() == PublishMode::Ingress
+                        || here.contains(service.service_id.as_str()))
+            });
+            let port = open.find(|port| given.iter().any(|given| given.meets(port)))?;
+            let (number, protocol, name) = (port.published_port, port.protocol(), &service.name);
+            Some(format!(
+                "port {number}/{protocol}, which the node had picked, is published by service {name}"
+            ))
+        })
+    }
+
+    fn endpoint(&self, service: &ServiceFrontend, endpoint: &Endpoint, own: &str) -> net::Endpoint {
+        net::Endpoint {
+            task: endpoint.task_id.clone(),
+            slot: endpoint.slot,
+            local: endpoint.node_id == own,
+            addresses: endpoint
+                .networks
+                .iter()
+                .filter_map(|held| Some((held.network_id.clone(), address(&held.address)?)))
+                .collect(),
+            way_out: self.way_out(&endpoint.networks, &service.networks),
+        }
+    }
+
+    fn service(
+        &self,
+        service: &ServiceFrontend,
+        endpoints: &[&Endpoint],
+        own: &str,
+    ) -> net::Service {
+        let known = |id: &String| self.networks.contains_key(id);
+        let vips = service.vips.iter().filter(|vip| known(&vip.network_id));
+        let attached = service.networks.iter().filter(|attached| known(&attached.network_id));
+        let endpoints = endpoints.iter().map(|endpoint| self.endpoint(service, endpoint, own));
+        net::Service {
+            id: service.service_id.clone(),
+            name: service.name.clone(),
+            short_name: service.short_name.clone(),
+            vips: vips
+                .filter_map(|vip| Some((vip.network_id.clone(), vip.address.parse().ok()?)))
+                .collect(),
+            aliases: attached
+                .map(|attached| (attached.network_id.clone(), attached.aliases.clone()))
+                .collect(),
+            ports: service.ports.iter().filter_map(port).collect(),
+            endpoints: endpoints.collect(),
+            sticky: service.sticky,
+        }
+    }
+}
+
+/// The address in `10.1.2.3/24`.
+fn address(text: &str) -> Option<Ipv4Addr> {
+    text.parse::<Ipv4Net>().ok().map(|net| net.addr())
+}
+
+/// Whether a name could be one of the rest of the world: it has parts, and the last is no number, as those of tasks
+/// are.
+fn is_of_world(name: &str) -> bool {
+    let last = name.trim_end_matches('.').rsplit_once('.').map(|(_, last)| last);
+    last.is_some_and(|last| !last.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// What another node's single container is called: whoever has that node gives the names, and is to take none from
+/// the rest of the world.
+fn of_networks(mut attachment: net::Attachment) -> net::Attachment {
+    attachment.aliases.retain(|name| !is_of_world(name));
+    attachment
+}
+
+fn attachment(held: &NetworkAttachment) -> Option<net::Attachment> {
+    let (network, aliases) = (held.network_id.clone(), held.aliases.clone());
+    Some(net::Attachment { network, address: address(&held.address)?, aliases })
+}
+
+/// None for one that has no addresses yet.
+pub(crate) fn network(network: &Network) -> Option<net::Network> {
+    let spec = network.spec.clone().unwrap_or_default();
+    Some(net::Network {
+        id: network.id.clone(),
+        name: spec.name.clone(),
+        subnet: network.subnet.parse().ok()?,
+        gateway: network.gateway.parse().ok()?,
+        internal: spec.internal,
+        subnet6: network.subnet6.parse().ok(),
+        pairs: Pairs::of(&spec).unwrap_or_default(),
+    })
+}
+
+/// The MTU that it asks for.
+pub(crate) fn asked_mtu(network: &Network) -> Option<u32> {
+    network.spec.as_ref().map(|spec| spec.mtu).filter(|mtu| *mtu != 0)
+}
+
+/// An interface's MTU: what its network asks for, or less where the way between the nodes takes less.
+pub(crate) fn mtu(asked: Option<u32>, way: Option<u32>) -> Option<u32> {
+    asked.into_iter().chain(way).min()
+}
+
+pub(crate) fn port(port: &PortSpec) -> Option<net::PublishedPort> {
+    Some(net::PublishedPort {
+        protocol: match port.protocol() {
+            PortProtocol::Tcp => net::Protocol::Tcp,
+            PortProtocol::Udp => net::Protocol::Udp,
+            PortProtocol::Sctp => net::Protocol::Sctp,
+        },
+        target: port.target_port.try_into().ok()?,
+        published: port.published_port.try_into().ok()?,
+        host_ip: port.host_ip.parse().ok(),
+        mode: match port.mode() {
+            PublishMode::Ingress => net::PortMode::Ingress,
+            PublishMode::Host => net::PortMode::Host,
+        },
+        proxy_protocol: port.proxy_protocol,
+    })
+}
+
+fn container(task: &Task, hostname: String) -> net::Container {
+    let name = format!("{}.{}", task.service_name, task.slot);
+    // Aliases are the service's.
+    let attachments = task.networks.iter().filter_map(attachment);
+    let attachments = attachments.map(|one| net::Attachment { aliases: Vec::new(), ..one });
+    let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
+    let dns = spec.map(|spec| etc_files::servers(&spec.dns));
+    net::Container {
+        id: task.id.clone(),
+        names: vec![name.clone(), format!("{name}.{}", task.id), hostname],
+        service: task.service_name.clone(),
+        dns: dns.unwrap_or_default(),
+        links: spec.map(container::links).unwrap_or_default(),
+        attachments: attachments.collect(),
+    }
+}
+
+/// The host name that a task's container has: its own as written, or the beginning of its id as in
+/// Docker.
+pub(crate) fn hostname(task: &Task) -> String {
+    match task.spec.as_ref().and_then(|spec| spec.container.as_ref()) {
+        Some(spec) => container::hostname(&task.id, spec),
+        None => container::short(&task.id),
+    }
+}

@@ -1,0 +1,158 @@
+//! What is taken away when a task ends, is forgotten, or was left behind by a crash. Each step
+//! goes on when the one before has failed; what failed is logged.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use shoal_image::remove_tree;
+use shoal_runtime::is_log_read;
+use tokio::time::Instant;
+
+use crate::engine::container::{images, remove_layer};
+use crate::engine::node::Node;
+
+/// As long as a container's output waits for a reader that hangs.
+const READERS_PATIENCE: Duration = Duration::from_secs(10);
+const READERS_PAUSE: Duration = Duration::from_millis(50);
+
+fn note<E: Display>(task: &str, what: &str, result: Result<(), E>) {
+    if let Err(error) = result {
+        tracing::warn!(task.id = task, %error, "can't take away the {what}");
+    }
+}
+
+/// The same for work that a container decides the length of: on a thread that nobody else waits for.
+async fn apart<E: Display + Send + 'static>(
+    task: &str,
+    what: &str,
+    work: impl FnOnce() -> Result<(), E> + Send + 'static,
+) {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => note(task, what, result),
+        Err(error) => note(task, what, Err(error)),
+    }
+}
+
+/// The container with all it holds of the host's: interfaces, ports, mounts, its writable layer.
+/// The log stays.
+pub(super) async fn release(node: &Node, task: &str) {
+    release_run(node, task).await;
+    note(task, "writable layer", remove_layer(node, task).await);
+}
+
+/// The same without its writable layer.
+pub(crate) async fn release_run(node: &Node, task: &str) {
+    let (runtime, id) = (node.runtime.clone(), task.to_owned());
+    apart(task, "container", move || runtime.delete(&id)).await;
+    let (volumes, id) = (node.clone(), task.to_owned());
+    let released = tokio::task::spawn_blocking(move || volumes.volumes.release(&id)).await;
+    note(task, "mounts of volumes", released);
+    note(task, "mounted images", images::release(node, task).await);
+    note(task, "interfaces", node.network.detach(task).await);
+    node.network.release_ports(task).await;
+    node.ports.release(task);
+    for (what, folder) in
+        [("files", node.files_dir(task)), ("secrets", node.payloads.task_dir(task))]
+    {
+        apart(task, what, move || remove_dir(&folder)).await;
+    }
+}
+
+/// Everything else of a task that the managers have forgotten.
+pub(super) async fn forget(node: &Node, task: &str) {
+    // First: by that a copy knows that files are missing.
+    note(task, "writable layer", remove_layer(node, task).await);
+    forget_files(node, task, true).await;
+    node.ports.release(task);
+    note(task, "status", node.statuses.forget(task));
+    node.reports.forget(task);
+}
+
+/// The log and, where asked, the volumes that have no name and that no other container has.
+pub(crate) async fn forget_files(node: &Node, task: &str, volumes: bool) {
+    node.checks.forget(task);
+    forget_log(task.to_owned(), node.log_dir(task), node.log_path(task));
+    let (node, id) = (node.clone(), task.to_owned());
+    apart(task, "volumes without a name", move || node.volumes.leave(&id, volumes)).await;
+}
+
+/// Whoever reads the log has some time for the rest of it; an agent that ends meanwhile leaves it to the next.
+fn forget_log(task: String, folder: PathBuf, log: PathBuf) {
+    let forget = move || note(&task, "log", remove_dir(&folder));
+    if !is_log_read(&log) {
+        return forget();
+    }
+    tokio::spawn(async move {
+        let until = Instant::now() + READERS_PATIENCE;
+        while is_log_read(&log) && Instant::now() < until {
+            tokio::time::sleep(READERS_PAUSE).await;
+        }
+        forget();
+    });
+}
+
+/// What belongs to no task or container that the node has, and what runs have left that are over: an
+/// agent before this one came to no end with it. `running` are those that may have a run.
+pub(crate) async fn collect_garbage(
+    node: &Node,
+    known: &BTreeSet<String>,
+    running: &BTreeSet<String>,
+) {
+    let mut found: BTreeSet<String> = names_in(&node.data_dir.join("files")).collect();
+    match node.runtime.list() {
+        Ok(containers) => found.extend(containers),
+        Err(error) => tracing::warn!(%error, "can't list the containers"),
+    }
+    match node.network.containers() {
+        Ok(containers) => found.extend(containers),
+        Err(error) => tracing::warn!(%error, "can't list the interfaces"),
+    }
+    for id in found.iter().filter(|id| known.contains(*id) && !running.contains(*id)) {
+        tracing::info!(container.id = id, "left over from a run that has ended");
+        release_run(node, id).await;
+    }
+    match node.images.snapshots().await {
+        Ok(snapshots) => {
+            let (held, own): (Vec<_>, Vec<_>) =
+                snapshots.into_iter().partition(|one| images::holder_of(one).is_some());
+            found.extend(own);
+            for owner in held.iter().filter_map(|one| images::holder_of(one)) {
+                if !running.contains(owner) {
+                    note(owner, "mounted images", images::release(node, owner).await);
+                }
+            }
+        }
+        Err(error) => tracing::warn!(%error, "can't list the writable layers"),
+    }
+    for id in found.iter().filter(|id| !known.contains(*id)) {
+        tracing::info!(container.id = id, "left behind by a crash");
+        release(node, id).await;
+    }
+    let (volumes, running) = (node.clone(), running.clone());
+    let released = tokio::task::spawn_blocking(move || volumes.volumes.release_others(&running));
+    note("", "mounts of volumes", released.await);
+    for id in node.statuses.tasks().iter().filter(|id| !known.contains(*id)) {
+        forget(node, id).await;
+    }
+    // A log does not say whose it was, nor that anybody has asked for the end of his volumes.
+    for id in names_in(&node.data_dir.join("logs")).filter(|id| !known.contains(id)) {
+        forget_files(node, &id, false).await;
+    }
+}
+
+fn names_in(folder: &Path) -> impl Iterator<Item = String> {
+    let entries = fs::read_dir(folder).into_iter().flatten();
+    entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+}
+
+fn remove_dir(path: &Path) -> io::Result<()> {
+    // A container may have had them.
+    match remove_tree(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}

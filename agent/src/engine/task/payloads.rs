@@ -1,0 +1,278 @@
+//! Secrets, configs and what was beside the compose file, as a task is given them: files or variables. A single
+//! container that is like a task gets the same.
+
+use std::fs::{self, DirBuilder, OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use oci_spec::image::ImageConfiguration;
+use oci_spec::runtime::Mount;
+use prost::Message;
+use shoal_image::Snapshot;
+use shoal_proto::spec::template::expand;
+use shoal_proto::v1::{ContainerSpec, FileTree, Payload, PayloadKind, PayloadReference, Task};
+use shoal_runtime::{IdRange, spec};
+
+use super::project_files;
+use super::template::TaskFacts;
+use crate::engine::container::{blocking, clean, rootfs};
+use crate::engine::node::Node;
+
+/// As in Docker what is given may be a program: whether it is, its mode says.
+const READ_ONLY: [&str; 5] = ["bind", "rprivate", "ro", "nosuid", "nodev"];
+const OWN_COPY: [&str; 5] = ["bind", "rprivate", "rw", "nosuid", "nodev"];
+/// Docker's.
+const MODE: u32 = 0o444;
+
+/// Has the data of a secret or config, or says why not.
+pub(crate) type Source<'a> = &'a dyn Fn(&PayloadReference) -> Result<Payload, String>;
+
+/// The container's user and group, where a file is to be theirs.
+pub(crate) async fn user(
+    node: &Node,
+    container: &ContainerSpec,
+    image: &ImageConfiguration,
+    snapshot: &Snapshot,
+) -> (u32, u32) {
+    let is_theirs = |used: &PayloadReference| {
+        let is_file = used.env.is_empty() && used.kind() != PayloadKind::Files;
+        is_file && (used.uid.is_none() || used.gid.is_none())
+    };
+    if !container.payloads.iter().any(is_theirs) {
+        return (0, 0);
+    }
+    let own = image.config().as_ref().and_then(|image| image.user().clone());
+    let user = Some(container.user.clone()).filter(|user| !user.is_empty()).or(own);
+    let (runtime, rootfs) = (node.runtime.clone(), rootfs(snapshot.clone()));
+    let found = blocking(move || runtime.owner(&rootfs, &user.unwrap_or_default())).await;
+    // One that is not known keeps the container from its start, which says so.
+    found.unwrap_or_default()
+}
+
+/// Those that the managers have sent to this node, for its tasks.
+pub(super) fn sent(node: &Node, used: &PayloadReference) -> Result<Payload, String> {
+    node.payloads.get(&used.payload_id).ok_or_else(|| {
+        format!("{} {} is not on this node: the managers have not sent it", used.kind(), used.name)
+    })
+}
+
+/// Writes the files and sets the variables; returns how the files are mounted. `user` is the container's, and
+/// `range` the host's ids that its users are mapped to.
+///
+/// # Errors
+/// One can't be had, or not so: as a variable that is no text, or below what is none.
+pub(crate) fn give(
+    node: &Node,
+    task: &Task,
+    container: &mut ContainerSpec,
+    (user, range): ((u32, u32), Option<IdRange>),
+    source: Source<'_>,
+) -> Result<Vec<Mount>, String> {
+    let dir = node.payloads.task_dir(&task.id);
+    let mut mounts = Vec::new();
+    for (number, used) in container.payloads.clone().iter().enumerate() {
+        let data = data(node, task, used, source)?;
+        if !used.env.is_empty() {
+            container.env.push(format!("{}={}", used.env, text_of(used, data)?));
+            continue;
+        }
+        let what = format!("{} {}", used.kind(), used.name);
+        let target = target(used);
+        if target == Path::new("/") {
+            return Err(format!("{what}: target {:?} is the root itself", used.target));
+        }
+        if used.kind() == PayloadKind::Files {
+            let tree = FileTree::decode(&*data)
+                .map_err(|error| format!("what is mounted at {}: {error}", used.target))?;
+            // In memory, as all that is given. What a container writes is not to fill that.
+            let (dir, options) = match used.writable {
+                true => (node.files_dir(&task.id).join("given"), OWN_COPY),
+                false => (dir.clone(), READ_ONLY),
+            };
+            let path = dir.join(number.to_string());
+            project_files::write(&tree, &path, range)
+                .map_err(|error| format!("can't write {}: {error}", path.display()))?;
+            let mount = spec::mount("bind", &path, &target, &options);
+            mounts.push(mount.map_err(|error| error.to_string())?);
+            continue;
+        }
+        let path = dir.join(number.to_string());
+        let owner = owner(used, user, range)?;
+        let mode = if used.mode == 0 { MODE } else { used.mode };
+        write(&path, &data, owner, mode)
+            .map_err(|error| format!("{what}: can't write {}: {error}", path.display()))?;
+        let mount = spec::mount("bind", &path, &target, &READ_ONLY);
+        mounts.push(mount.map_err(|error| error.to_string())?);
+    }
+    Ok(mounts)
+}
+
+/// A variable's value.
+fn text_of(used: &PayloadReference, data: Vec<u8>) -> Result<String, String> {
+    let text = String::from_utf8(data).ok().filter(|text| !text.contains('\0'));
+    text.ok_or_else(|| {
+        format!(
+            "config {} can't be the variable {}: it is no text; give it as a file",
+            used.name, used.env
+        )
+    })
+}
+
+/// The host's numbers of a file's user and group.
+fn owner(
+    used: &PayloadReference,
+    user: (u32, u32),
+    range: Option<IdRange>,
+) -> Result<(u32, u32), String> {
+    let (uid, gid) = (used.uid.unwrap_or(user.0), used.gid.unwrap_or(user.1));
+    match range {
+        None => Ok((uid, gid)),
+        Some(range) if uid < range.count && gid < range.count => {
+            Ok((range.uid.saturating_add(uid), range.gid.saturating_add(gid)))
+        }
+        Some(range) => Err(format!(
+            "{} {}: there is no owner {uid}:{gid} in the container, whose user namespace has {} \
+             users and groups",
+            used.kind(),
+            used.name,
+            range.count
+        )),
+    }
+}
+
+/// Those of all that are files.
+pub(crate) fn targets(container: &ContainerSpec) -> impl Iterator<Item = PathBuf> {
+    container.payloads.iter().filter(|used| used.env.is_empty()).map(target)
+}
+
+/// Where the file is in the container.
+pub(crate) fn target(used: &PayloadReference) -> PathBuf {
+    place(used.kind(), if used.target.is_empty() { &used.name } else { &used.target })
+}
+
+/// Secrets are below /run/secrets, configs below the root.
+fn place(kind: PayloadKind, target: &str) -> PathBuf {
+    let folder = match kind {
+        PayloadKind::Secret => Path::new("/run/secrets"),
+        _ => Path::new("/"),
+    };
+    // An absolute target takes the folder's place.
+    clean(&folder.join(target))
+}
+
+fn write(path: &Path, data: &[u8], owner: (u32, u32), mode: u32) -> io::Result<()> {
+    if let Some(dir) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o711).create(dir)?;
+    }
+    let mut file =
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    file.write_all(data)?;
+    chown(path, Some(owner.0), Some(owner.1))?;
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+/// What the file is to hold.
+fn data(
+    node: &Node,
+    task: &Task,
+    used: &PayloadReference,
+    source: Source<'_>,
+) -> Result<Vec<u8>, String> {
+    let payload = source(used)?;
+    if !payload.spec.as_ref().is_some_and(|spec| spec.is_template) {
+        return Ok(payload.data);
+    }
+    let what = format!("{} {}", used.kind(), used.name);
+    let text = String::from_utf8(payload.data)
+        .map_err(|_| format!("{what} can't be a template: it is no text"))?;
+    let another = |kind: PayloadKind, name: &str| text_called(task, kind, name, source);
+    let facts = TaskFacts { node, task, payload: Some(&another) };
+    expand(&text, &facts).map(String::into_bytes).map_err(|error| format!("{what}: {error}"))
+}
+
+/// Another one of the task's, by its name or its place, for a template.
+fn text_called(
+    task: &Task,
+    kind: PayloadKind,
+    name: &str,
+    source: Source<'_>,
+) -> Result<String, String> {
+    let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
+    let is_it = |used: &&PayloadReference| {
+        used.kind() == kind && (used.name == name || target(used) == place(kind, name))
+    };
+    let used = container.and_then(|container| container.payloads.iter().find(is_it));
+    let used = used.ok_or_else(|| format!("the task is given no {kind} {name:?}"))?;
+    String::from_utf8(source(used)?.data).map_err(|_| format!("{kind} {name} is no text"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    fn reference(kind: PayloadKind, target: &str) -> PayloadReference {
+        PayloadReference {
+            kind: kind.into(),
+            name: "key".to_owned(),
+            target: target.to_owned(),
+            uid: Some(33),
+            gid: Some(34),
+            ..PayloadReference::default()
+        }
+    }
+
+    #[test]
+    fn secrets_are_below_run_secrets_and_configs_below_the_root() {
+        use PayloadKind::{Config, Secret};
+        for (kind, written, expected) in [
+            (Secret, "", "/run/secrets/key"),
+            (Secret, "a/b", "/run/secrets/a/b"),
+            (Secret, "../x", "/run/x"),
+            (Secret, "/etc//./key", "/etc/key"),
+            (Config, "", "/key"),
+            (Config, "etc/app.conf", "/etc/app.conf"),
+            (Config, "../../..", "/"),
+        ] {
+            assert_eq!(target(&reference(kind, written)), Path::new(expected), "{written}");
+        }
+    }
+
+    #[test]
+    fn a_file_has_the_owner_that_the_container_knows() {
+        let used = reference(PayloadKind::Secret, "");
+        let range = |count| Some(IdRange { uid: 1000, gid: 5000, count });
+        assert_eq!(owner(&used, (7, 8), None), Ok((33, 34)));
+        assert_eq!(owner(&used, (7, 8), range(35)), Ok((1033, 5034)));
+        let users = PayloadReference { gid: None, ..used.clone() };
+        assert_eq!(owner(&users, (7, 8), None), Ok((33, 8)), "its user's group");
+        let error = owner(&used, (7, 8), range(34)).unwrap_err();
+        assert!(error.contains("secret key") && error.contains("33:34"), "{error}");
+    }
+
+    #[test]
+    fn a_variable_is_text() {
+        let used =
+            PayloadReference { env: "LEVEL".to_owned(), ..reference(PayloadKind::Config, "") };
+        assert_eq!(text_of(&used, b"debug\n".to_vec()).unwrap(), "debug\n");
+        for data in [b"a\0b".to_vec(), vec![0xff, 0xfe]] {
+            let error = text_of(&used, data).unwrap_err();
+            assert!(error.contains("config key") && error.contains("LEVEL"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_file_is_written_anew_with_its_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("task/0");
+        let own = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
+        for (data, mode) in [("longer", 0o640), ("short", 0o444)] {
+            write(&path, data.as_bytes(), own, mode).unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), data);
+            let found = fs::metadata(&path).unwrap();
+            assert_eq!((found.mode() & 0o7777, found.uid(), found.gid()), (mode, own.0, own.1));
+        }
+    }
+}

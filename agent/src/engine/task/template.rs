@@ -1,0 +1,165 @@
+//! Placeholders in what a task is described with (`{{.Task.Slot}}`), which its node fills in.
+
+use shoal_proto::spec::template::{Facts, expand, is_meant};
+use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
+
+use super::{assignments, volumes_from};
+use crate::engine::node::Node;
+
+/// Fills in the placeholders of the task's own settings: variables, host name, sources of mounts. Adds the mounts that
+/// only its node knows.
+pub(crate) fn fill_in(node: &Node, task: &mut Task) -> Result<(), String> {
+    let written = task.clone();
+    let facts = TaskFacts { node, task: &written, payload: None };
+    match task.spec.as_mut().and_then(|spec| spec.container.as_mut()) {
+        Some(container) => {
+            fill_in_settings(container, &facts)?;
+            volumes_from::mount(node, &written, container)
+        }
+        None => Ok(()),
+    }
+}
+
+fn fill_in_settings(container: &mut ContainerSpec, facts: &impl Facts) -> Result<(), String> {
+    for variable in &mut container.env {
+        // Its name is as written.
+        if let Some((name, value)) = variable.split_once('=').filter(|(_, value)| is_meant(value)) {
+            let value =
+                expand(value, facts).map_err(|error| format!("variable {name}: {error}"))?;
+            *variable = format!("{name}={value}");
+        }
+    }
+    container.hostname =
+        expand(&container.hostname, facts).map_err(|error| format!("hostname: {error}"))?;
+    for mount in &mut container.mounts {
+        if !matches!(mount.r#type(), MountType::Volume | MountType::Bind) {
+            continue;
+        }
+        mount.source = expand(&mount.source, facts)
+            .map_err(|error| format!("mount at {}: {error}", mount.target))?;
+    }
+    Ok(())
+}
+
+/// The host name that the task's container has.
+pub(super) fn hostname(node: &Node, task: &Task) -> String {
+    let written = assignments::hostname(task);
+    // With a placeholder that means nothing the task is not started.
+    expand(&written, &TaskFacts { node, task, payload: None }).unwrap_or(written)
+}
+
+/// The text of a secret or config that the task has, by its name.
+pub(super) type Lookup<'a> = &'a dyn Fn(PayloadKind, &str) -> Result<String, String>;
+
+/// What is known of a task and its node.
+pub(super) struct TaskFacts<'a> {
+    pub(super) node: &'a Node,
+    pub(super) task: &'a Task,
+    /// In secrets and configs, which may have others in them, and not in the task's own settings.
+    pub(super) payload: Option<Lookup<'a>>,
+}
+
+impl Facts for TaskFacts<'_> {
+    fn field(&self, name: &str) -> Option<String> {
+        let Task { id, service_id, service_name, slot, .. } = self.task;
+        let platform = || crate::host::platform();
+        Some(match name {
+            ".Service.ID" => service_id.clone(),
+            ".Service.Name" => service_name.clone(),
+            ".Node.ID" => self.node.id.to_string(),
+            // As `ctl node ls` and `node.hostname` have it.
+            ".Node.Hostname" => self.node.name.clone(),
+            ".Node.Platform.OS" => platform().os,
+            ".Node.Platform.Architecture" => platform().architecture,
+            ".Task.ID" => id.clone(),
+            ".Task.Name" => super::name(self.task),
+            ".Task.Slot" => slot.to_string(),
+            _ => return None,
+        })
+    }
+
+    fn call(&self, function: &str, argument: &str) -> Result<String, String> {
+        let payload =
+            self.payload.ok_or_else(|| format!("{function} is for secrets and configs alone"))?;
+        match function {
+            "env" => Ok(self.variable(argument)),
+            "secret" => payload(PayloadKind::Secret, argument),
+            _ => payload(PayloadKind::Config, argument),
+        }
+    }
+}
+
+impl TaskFacts<'_> {
+    /// Empty where the task has none of that name.
+    fn variable(&self, name: &str) -> String {
+        let container = self.task.spec.as_ref().and_then(|spec| spec.container.as_ref());
+        let env = container.map(|container| container.env.as_slice()).unwrap_or_default();
+        let mut pairs = env.iter().filter_map(|pair| pair.split_once('='));
+        pairs.rfind(|(own, _)| *own == name).map(|(_, value)| value.to_owned()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::Mount;
+
+    use super::*;
+
+    struct Example;
+
+    impl Facts for Example {
+        fn field(&self, name: &str) -> Option<String> {
+            (name == ".Task.Slot").then(|| "3".to_owned())
+        }
+
+        fn call(&self, function: &str, _: &str) -> Result<String, String> {
+            Err(format!("no {function}"))
+        }
+    }
+
+    #[test]
+    fn values_the_host_name_and_sources_are_filled_in_and_nothing_else() {
+        let slot = "x-{{.Task.Slot}}".to_owned();
+        let mount = |kind: MountType| Mount {
+            r#type: kind.into(),
+            source: slot.clone(),
+            target: format!("/{slot}"),
+            ..Mount::default()
+        };
+        let mut container = ContainerSpec {
+            env: vec![format!("A={slot}"), format!("{slot}=b"), slot.clone()],
+            hostname: slot.clone(),
+            working_dir: slot.clone(),
+            mounts: vec![mount(MountType::Volume), mount(MountType::Bind), mount(MountType::Tmpfs)],
+            ..ContainerSpec::default()
+        };
+        fill_in_settings(&mut container, &Example).unwrap();
+        assert_eq!(container.env, ["A=x-3", "x-{{.Task.Slot}}=b", "x-{{.Task.Slot}}"]);
+        assert_eq!((container.hostname.as_str(), &container.working_dir), ("x-3", &slot));
+        let sources = container.mounts.iter().map(|mount| mount.source.as_str());
+        assert_eq!(sources.collect::<Vec<_>>(), ["x-3", "x-3", "x-{{.Task.Slot}}"]);
+        assert_eq!(container.mounts[0].target, "/x-{{.Task.Slot}}");
+    }
+
+    #[test]
+    fn templates_of_programs_stay_as_they_are() {
+        let env = ["A={{range .}}{{.Message}}{{end}}", "B=x{{y"].map(str::to_owned).to_vec();
+        let mut container = ContainerSpec { env: env.clone(), ..ContainerSpec::default() };
+        fill_in_settings(&mut container, &Example).unwrap();
+        assert_eq!(container.env, env);
+    }
+
+    #[test]
+    fn a_placeholder_that_means_nothing_is_told_with_its_place() {
+        let wrong = "{{.Task.Colour}}".to_owned();
+        let of =
+            |mut container: ContainerSpec| fill_in_settings(&mut container, &Example).unwrap_err();
+        let variable = ContainerSpec { env: vec![format!("A={wrong}")], ..Default::default() };
+        assert!(of(variable).starts_with("variable A: template: {{.Task.Colour}} is unknown"));
+        let named = ContainerSpec { hostname: wrong.clone(), ..Default::default() };
+        assert!(of(named).starts_with("hostname: template: "));
+        let mount = Mount { source: wrong, target: "/data".to_owned(), ..Mount::default() };
+        let mounted = ContainerSpec { mounts: vec![mount], ..Default::default() };
+        assert!(of(mounted).starts_with("mount at /data: template: "));
+    }
+}

@@ -1,0 +1,65 @@
+//! One agent a folder.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
+
+use crate::host::dir_permissions;
+
+/// A child of an agent that was killed has the lock until it has become another program.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Held as long as the agent runs; the kernel lets go of it however the agent ends.
+pub(crate) struct Lock {
+    _lock: Flock<File>,
+}
+
+/// Makes the folder with these rights, if it is not there, and takes it. `flag` is what gives an agent another.
+///
+/// # Errors
+/// Another agent has it, or it is not root's alone.
+pub(crate) fn take(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(mode)
+        .create(dir)
+        .with_context(|| format!("can't make the folder {}", dir.display()))?;
+    dir_permissions::check(dir, flag)?;
+    let path = dir.join("agent.lock");
+    // Whoever can open it can hold it, and no agent would start.
+    let roots_alone = || {
+        let mut options = OpenOptions::new();
+        let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+        file.set_permissions(Permissions::from_mode(0o600))?;
+        Ok::<_, std::io::Error>(file)
+    };
+    let mut file = roots_alone().with_context(|| format!("can't open {}", path.display()))?;
+    let until = Instant::now() + PATIENCE;
+    let mut lock = loop {
+        file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => break lock,
+            Err((file, Errno::EWOULDBLOCK)) if Instant::now() < until => file,
+            Err((_, Errno::EWOULDBLOCK)) => {
+                let pid = fs::read_to_string(&path).unwrap_or_default();
+                bail!(
+                    "another agent (pid {}) uses {}; stop it, or give this one its own {flag}",
+                    pid.trim(),
+                    dir.display()
+                );
+            }
+            Err((_, error)) => bail!("can't lock {}: {error}", path.display()),
+        };
+        std::thread::sleep(Duration::from_millis(10));
+    };
+    let own = format!("{}\n", std::process::id());
+    lock.set_len(0)
+        .and_then(|()| lock.write_all(own.as_bytes()))
+        .with_context(|| format!("can't write {}", path.display()))?;
+    Ok(Lock { _lock: lock })
+}

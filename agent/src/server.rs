@@ -1,0 +1,251 @@
+//! The agent's servers: people on a local socket, nodes over mTLS.
+
+mod connection;
+mod detached_call;
+mod handshake;
+mod idle_timeout;
+pub(crate) mod preauth_limit;
+pub(crate) mod registry;
+
+use std::convert::Infallible;
+use std::fs;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::Path;
+use std::pin::Pin;
+use std::task::{self, Poll};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use http::{Request, Response};
+use shoal_manager::ca::Credentials;
+use shoal_proto::FILE_DESCRIPTOR_SET;
+use shoal_proto::v1::builds_server::BuildsServer;
+use shoal_proto::v1::images_server::ImagesServer;
+use shoal_proto::v1::lock_server::LockServer;
+use shoal_proto::v1::volumes_server::VolumesServer;
+use tokio::net::{TcpListener, UnixListener};
+use tokio::sync::watch;
+use tokio_stream::wrappers::UnixListenerStream;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+use tower::layer::layer_fn;
+use tower::{Service, ServiceExt};
+
+pub(crate) use detached_call::{Caller, ToItsEnd, process_of};
+
+use self::connection::Strangers;
+use crate::api::{BuildsApi, Control, Elsewhere, ImagesApi, LockApi, Reach, Visitors, VolumesApi};
+use crate::cluster::role::{OwnRole, Role};
+use crate::config::Config;
+use crate::distribution::image_p2p::Giver;
+use crate::distribution::registry::Registry;
+
+/// Connections of hosts that have gone without a word are given up.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Requests under way on one connection. Each may hold a message that is not whole.
+const STREAMS: u32 = 200;
+/// Of a request; as many as the registry's port takes, and a few of the node that passes it on.
+const HEADERS: usize = 110;
+/// The group that may use the socket when the settings name none.
+const DEFAULT_GROUP: &str = "shoal";
+/// Bytes of a message that is a part of an archive come in one piece.
+const FRAME: u32 = 256 << 10;
+
+/// Opens the port for nodes. The usual port may be another agent's of this machine: then any
+/// will do, unless an operator has asked for it.
+pub(crate) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
+    match TcpListener::bind(config.listen).await {
+        Err(error) if error.kind() == ErrorKind::AddrInUse && config.listen_is_default => {
+            let any = SocketAddr::new(config.listen.ip(), 0);
+            let listener = TcpListener::bind(any).await.context("no free port to listen on")?;
+            let port = listener.local_addr()?.port();
+            tracing::warn!(port, "port {} is in use, listening on another", config.listen.port());
+            Ok(listener)
+        }
+        bound => bound.with_context(|| {
+            format!("can't listen on {}; choose another address with --listen", config.listen)
+        }),
+    }
+}
+
+/// Makes the socket for people. The lock on the run folder has been taken: a socket that is there
+/// is a dead agent's.
+pub(crate) fn bind_socket(path: &Path, group: Option<&str>) -> anyhow::Result<UnixListener> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            return Err(error).with_context(|| format!("can't remove {}", path.display()));
+        }
+        _ => {}
+    }
+    let listener = UnixListener::bind(path)
+        .with_context(|| format!("can't make the socket {}", path.display()))?;
+    chown(path, Some(0), Some(socket_group(group)?))
+        .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o660)))
+        .with_context(|| format!("can't set the rights of {}", path.display()))?;
+    Ok(listener)
+}
+
+/// The number of the group that may use the socket.
+pub(crate) fn socket_group(name: Option<&str>) -> anyhow::Result<u32> {
+    let Some(name) = name else { return Ok(group_id(DEFAULT_GROUP).unwrap_or(0)) };
+    match group_id(name) {
+        Some(gid) => Ok(gid),
+        None => bail!("there is no group {name:?}; make it with groupadd, or name another"),
+    }
+}
+
+fn group_id(name: &str) -> Option<u32> {
+    let groups = crate::host::text("/etc/group");
+    groups.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        (fields.next()? == name).then(|| fields.nth(1)?.parse().ok()).flatten()
+    })
+}
+
+/// What the node offers to people.
+pub(crate) struct Apis {
+    pub(crate) builds: BuildsApi,
+    pub(crate) images: ImagesApi,
+    pub(crate) containers: Reach,
+    pub(crate) volumes: VolumesApi,
+    pub(crate) control: Control,
+    pub(crate) lock: LockApi,
+}
+
+/// Serves people until told to stop, and what they have begun is done.
+pub(crate) async fn people(
+    listener: UnixListener,
+    apis: Apis,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let reflection = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+        .build_v1()?;
+    let (health, health_service) = tonic_health::server::health_reporter();
+    health.set_service_status("", tonic_health::ServingStatus::Serving).await;
+    let calls = TaskTracker::new();
+    let (under_way, reach) = (calls.clone(), apis.containers.clone());
+    let layer = layer_fn(move |service: Routes| {
+        ToItsEnd::new(Elsewhere::new(service, reach.clone()), under_way.clone())
+    });
+    Server::builder()
+        .max_frame_size(FRAME)
+        .layer(layer)
+        .add_service(apis.control)
+        .add_service(LockServer::new(apis.lock))
+        .add_service(ImagesServer::new(apis.images))
+        .add_service(BuildsServer::new(apis.builds))
+        .add_service(apis.containers)
+        .add_service(VolumesServer::new(apis.volumes))
+        .add_service(health_service)
+        .add_service(reflection)
+        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stop.cancelled())
+        .await
+        .context("the socket's server")?;
+    calls.close();
+    calls.wait().await;
+    Ok(())
+}
+
+/// Serves nodes, which show a certificate of this cluster, and hosts that want one, until told to
+/// stop. A node that is no manager says so, but for its containers and images.
+pub(crate) async fn nodes(
+    listener: TcpListener,
+    role: OwnRole,
+    visitors: Visitors,
+    registry: Registry,
+    giver: Giver,
+    mut credentials: watch::Receiver<Option<Credentials>>,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    // Nobody is answered before this node knows who it is.
+    let known = tokio::select! {
+        known = credentials.wait_for(Option::is_some) => known.ok().and_then(|known| known.clone()),
+        () = stop.cancelled() => None,
+    };
+    let Some(credentials) = known else { return Ok(()) };
+    let strangers = Strangers::default();
+    let routes = axum::Router::new().fallback_service(AtNode {
+        role,
+        visitors,
+        registry,
+        giver,
+        strangers: strangers.clone(),
+    });
+    Server::builder()
+        .tcp_nodelay(true)
+        .http2_keepalive_interval(Some(KEEP_ALIVE))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
+        .max_concurrent_streams(STREAMS)
+        .add_routes(Routes::from(routes))
+        .serve_with_incoming_shutdown(
+            handshake::connections(listener, credentials, strangers),
+            stop.cancelled(),
+        )
+        .await
+        .context("the nodes' server")
+}
+
+/// Where a request comes from whose connection has no certificate.
+fn stranger<B>(request: &Request<B>) -> Option<SocketAddr> {
+    let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
+    connection.get_ref().remote_addr().filter(|_| connection.peer_certs().is_none())
+}
+
+/// What the manager on this node serves, as long as there is one, the cluster's registry, and the node's containers and
+/// images.
+#[derive(Clone)]
+struct AtNode {
+    role: OwnRole,
+    visitors: Visitors,
+    registry: Registry,
+    giver: Giver,
+    strangers: Strangers,
+}
+
+impl Service<Request<axum::body::Body>> for AtNode {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut task::Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<axum::body::Body>) -> Self::Future {
+        let Self { role, visitors, registry, giver, strangers } = self.clone();
+        Box::pin(async move {
+            if stranger(&request).is_some_and(|from| !strangers.may_call(from)) {
+                return Ok(Status::resource_exhausted("too many calls").into_http());
+            }
+            // A header of one byte takes a hundred for as long as its request is there (RFC 7541, section 6.1).
+            if request.headers().len() > HEADERS {
+                return Ok(Status::invalid_argument("too many headers").into_http());
+            }
+            if Visitors::expect(request.uri().path()) {
+                return Ok(visitors.serve(request.map(Body::new)).await);
+            }
+            if Registry::expects(request.uri().path()) {
+                return Ok(registry.visit(request.map(Body::new)).await);
+            }
+            if Giver::expects(request.uri().path()) {
+                return Ok(giver.serve(request.map(Body::new)).await);
+            }
+            let Role::Manager(running) = role.now().await else {
+                return Ok(Status::unavailable("this node is not a manager").into_http());
+            };
+            match running.routes.clone().oneshot(request.map(Body::new)).await {
+                Ok(answer) => Ok(answer),
+                Err(error) => Ok(Status::internal(error.to_string()).into_http()),
+            }
+        })
+    }
+}

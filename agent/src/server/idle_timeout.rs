@@ -1,0 +1,104 @@
+//! A connection whose last byte is remembered, so that one whose other end has gone without a word can be given up.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// When a byte went over a connection last, either way.
+#[derive(Clone)]
+pub(crate) struct Pulse(Arc<Mutex<Instant>>);
+
+impl Pulse {
+    fn beat(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    /// Returns when there was none for so long.
+    pub(crate) async fn ends(&self, silence: Duration) {
+        loop {
+            let idle = self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
+            match silence.checked_sub(idle).filter(|rest| !rest.is_zero()) {
+                Some(rest) => tokio::time::sleep(rest).await,
+                None => return,
+            }
+        }
+    }
+}
+
+pub(crate) struct Live<S> {
+    stream: S,
+    pulse: Pulse,
+}
+
+impl<S> Live<S> {
+    pub(crate) fn new(stream: S) -> (Self, Pulse) {
+        let pulse = Pulse(Arc::new(Mutex::new(Instant::now())));
+        (Self { stream, pulse: pulse.clone() }, pulse)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Live<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        if read.is_ready() {
+            self.pulse.beat();
+        }
+        read
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Live<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        if written.is_ready() {
+            self.pulse.beat();
+        }
+        written
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_lives_as_long_as_bytes_go_over_it() {
+        let (near, mut far) = duplex(8);
+        let (mut live, pulse) = Live::new(near);
+        let silence = Duration::from_millis(200);
+        let talk = async {
+            for _ in 0..6 {
+                tokio::time::sleep(silence / 4).await;
+                far.write_all(b"x").await.unwrap();
+                live.read_u8().await.unwrap();
+            }
+        };
+        tokio::select! {
+            () = talk => {}
+            () = pulse.ends(silence) => panic!("it was given up"),
+        }
+        tokio::time::timeout(silence * 10, pulse.ends(silence)).await.unwrap();
+    }
+}
