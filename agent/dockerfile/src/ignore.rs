@@ -246,5 +246,4 @@ fn clean_or_empty(pattern: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "ignore_tests.rs"]
 mod tests;

@@ -305,5 +305,4 @@ impl Kind {
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
 mod tests;

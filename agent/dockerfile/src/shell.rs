@@ -336,5 +336,4 @@ fn too_large() -> String {
 }
 
 #[cfg(test)]
-#[path = "shell_tests.rs"]
 mod tests;

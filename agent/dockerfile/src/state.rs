@@ -348,5 +348,4 @@ fn object<'a>(config: &'a mut RunConfig, name: &str) -> &'a mut Map<String, Valu
 }
 
 #[cfg(test)]
-#[path = "state_tests.rs"]
 mod tests;

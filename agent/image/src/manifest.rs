@@ -292,5 +292,4 @@ fn at_most(what: &'static str, count: usize, limit: usize) -> Result<(), Manifes
 }
 
 #[cfg(test)]
-#[path = "manifest_tests.rs"]
 mod tests;

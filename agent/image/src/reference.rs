@@ -222,5 +222,4 @@ impl fmt::Display for Reference {
 }
 
 #[cfg(test)]
-#[path = "reference_tests.rs"]
 mod tests;

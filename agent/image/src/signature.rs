@@ -293,5 +293,4 @@ fn is_bundle(bundle: &[u8], manifest: &Digest, keys: &[PublicKey]) -> bool {
 }
 
 #[cfg(test)]
-#[path = "signature_tests.rs"]
 mod tests;

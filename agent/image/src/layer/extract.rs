@@ -404,5 +404,4 @@ fn failed(path: &[u8], source: io::Error) -> ExtractError {
 }
 
 #[cfg(test)]
-#[path = "extract_tests.rs"]
 mod tests;

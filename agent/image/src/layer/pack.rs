@@ -205,5 +205,4 @@ pub(crate) fn attribute(file: impl AsFd, name: &str) -> io::Result<Option<u8>> {
 }
 
 #[cfg(test)]
-#[path = "pack_tests.rs"]
 mod tests;

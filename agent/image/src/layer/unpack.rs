@@ -260,5 +260,4 @@ impl Read for BlockReader {
 }
 
 #[cfg(test)]
-#[path = "unpack_tests.rs"]
 mod tests;

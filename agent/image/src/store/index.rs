@@ -439,5 +439,4 @@ fn familiar(name: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "index_tests.rs"]
 mod tests;
