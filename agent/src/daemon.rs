@@ -29,7 +29,6 @@ use crate::cluster::role::{OwnRole, Setup};
 use crate::config::Config;
 use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
-use crate::server::registry::{self, Port};
 use crate::engine::build::Commands;
 use crate::engine::container::Users;
 use crate::engine::node::{
@@ -40,6 +39,7 @@ use crate::engine::standalone::Singles;
 use crate::engine::task::{Restarts, Tasks, collect_garbage};
 use crate::host::identity::Identity;
 use crate::host::{data_version, dir_lock, private_dirs, systemd};
+use crate::server::registry::{self, Port};
 use crate::{host, server, session};
 
 /// Where this node has images of the cluster's registry from.
@@ -367,7 +367,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     let hosts = Hosts::open(config.data_dir.join("agent/hosts"));
     let written = WrittenFolders::open(
         config.data_dir.join("agent/written.list"),
-        config.run_dir.join(shoal_files::written::FILE),
+        config.run_dir.join(shoal_files::writable_dirs::FILE),
         server::socket_group(config.group.as_deref())?,
         ["images", "files", "logs", "containers"]
             .map(|name| config.data_dir.join(name))

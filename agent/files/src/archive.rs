@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use rustix::fs::{Timespec, Timestamps};
 
-use crate::excerpt::excerpt_of;
+use crate::truncate::excerpt_of;
 use header::{number, positive};
 use pax::Extended;
 pub use sparse::Segment;

@@ -5,28 +5,28 @@
 //! The runtime copies and exports containers' files with it, and images' layers are made by it.
 
 pub mod archive;
-mod attributes;
-mod beneath;
-mod changes;
 pub mod device;
-pub mod durable;
-pub mod excerpt;
-mod holes;
+pub mod free_space;
+pub mod fsync;
 mod mount_table;
 mod pack;
-pub mod prior_links;
+pub mod preexisting_symlinks;
 mod resolve;
-pub mod room;
-pub mod shared;
+mod safe_dir;
+pub mod shared_dirs;
+mod sparse;
+mod timestamps;
+pub mod traced_path;
+pub mod truncate;
 mod walk;
-pub mod way;
-pub mod written;
+pub mod writable_dirs;
+mod xattr;
 
-pub use attributes::{Attributes, is_portable};
-pub use beneath::{Folder, kind, mode, regular, regular_at, split, times};
-pub use changes::tells_changes;
-pub use holes::{has_holes, next_data};
 pub use mount_table::{MountEntry, MountTable};
 pub use pack::{Packer, Source, is_packed_whole};
 pub use resolve::{MAX_PATH, resolve};
+pub use safe_dir::{Folder, kind, mode, regular, regular_at, split, times};
+pub use sparse::{has_holes, next_data};
+pub use timestamps::tells_changes;
 pub use walk::{Entry, Links, Memory, Walk};
+pub use xattr::{Attributes, is_portable};

@@ -11,11 +11,11 @@ use rustix::fs::{FileType, Stat, major, minor};
 use rustix::io::Errno;
 use tar::{EntryType, Header};
 
-use crate::attributes::Attributes;
-use crate::beneath::{Folder, kind};
 use crate::device;
-use crate::holes::Dense;
+use crate::safe_dir::{Folder, kind};
+use crate::sparse::Dense;
 use crate::walk::{Entry, Links, Walk};
+use crate::xattr::Attributes;
 
 const BLOCK: u64 = 512;
 /// How archives name extended attributes.

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use rustix::fs::{Dir, FileType, Stat};
 use rustix::io::Errno;
 
-use crate::beneath::{Folder, kind};
+use crate::safe_dir::{Folder, kind};
 
 /// Bytes of names that are held at once, but for what is being read.
 const ROOM: usize = 32 << 20;

@@ -12,7 +12,7 @@ use crate::load::LoadError;
 use crate::manifest::ManifestError;
 use crate::reference::{Reference, ReferenceError};
 use crate::registry::RegistryError;
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 
 /// Why something about images did not work. Cheap to clone: tasks that wait for the same pull get
 /// the same error.

@@ -5,7 +5,7 @@
 
 use serde::de::DeserializeOwned;
 
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 
 /// Values, keys included, in one document. An index with a hundred platforms, or a configuration
 /// with a thousand variables, has some thousand.

@@ -34,7 +34,7 @@ pub(crate) use feed::Feed;
 pub(crate) use pack::{attribute, pack_as, pack_own, pack_timeless};
 pub(crate) use path::clean;
 pub(crate) use shoal_files::archive::{Archive, Kind};
-pub(crate) use shoal_files::room::{Room, has_room, missing, with_relief};
+pub(crate) use shoal_files::free_space::{Room, has_room, missing, with_relief};
 pub(crate) use unpack::{Expected, Unpacked, unpack};
 
 use crate::digest::Digest;

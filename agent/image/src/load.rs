@@ -28,7 +28,7 @@ use crate::reference::Reference;
 use crate::save::{FULL_NAME, REF_NAME};
 use crate::stop::Stop;
 use crate::store::{ImageStore, Inner, Lease, Staging};
-use shoal_files::excerpt::{excerpt, excerpt_of};
+use shoal_files::truncate::{excerpt, excerpt_of};
 
 const PIECES: usize = 8;
 const PIECE: usize = 256 << 10;

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::digest::Digest;
 use crate::json;
 use crate::manifest::{ManifestError, OCI_INDEX, OCI_MANIFEST};
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 
 /// What a registry has to know of a manifest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use shoal_proto::spec::image_name::{DOCKER_HUB, split_registry};
 
 use crate::digest::{Digest, DigestError};
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 
 const OFFICIAL: &str = "library/";
 const DEFAULT_TAG: &str = "latest";

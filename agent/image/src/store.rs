@@ -277,7 +277,7 @@ impl ImageStore {
     ///
     /// When the disk can't be written.
     pub fn sync_snapshot(&self, id: &str) -> std::io::Result<()> {
-        shoal_files::durable::sync_entry(&self.inner.content.layout().snapshot(id))
+        shoal_files::fsync::sync_entry(&self.inner.content.layout().snapshot(id))
     }
 
     /// A snapshot's folders, and the image that it is of if there is one and it was not removed meanwhile.

@@ -24,7 +24,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{Dir, FlockOperation, flock};
 use shoal_files::Folder;
-use shoal_files::room::Room;
+use shoal_files::free_space::Room;
 
 use crate::init::mounts::mount_layers;
 use crate::layer::{self, Mounted};

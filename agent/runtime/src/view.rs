@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, statx};
 use rustix::io::Errno;
 use shoal_files::Folder;
-use shoal_files::written::Written;
+use shoal_files::writable_dirs::Written;
 
 use crate::init::nesting::{MOST_LINKS, link};
 use crate::root::is_procfs;

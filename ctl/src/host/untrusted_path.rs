@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use shoal_files::Folder;
-use shoal_files::shared::is_hosts_own;
-use shoal_files::written::{self, Written};
+use shoal_files::shared_dirs::is_hosts_own;
+use shoal_files::writable_dirs::{self, Written};
 
 pub(crate) use walk::{Found, How, leads_out, planted};
 use walk::{Identity, Rules};
@@ -144,7 +144,7 @@ pub(crate) fn read_text(file: impl Read) -> io::Result<Vec<u8>> {
 /// Read anew each time: a container may have begun since.
 fn listed() -> io::Result<Written> {
     let read = |dir: &Path| {
-        let file = dir.join(written::FILE);
+        let file = dir.join(writable_dirs::FILE);
         match Written::read(&file) {
             // Nor may he use that agent's socket.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(Written::default()),

@@ -1,7 +1,7 @@
 //! Fields of tar headers: numbers in two notations, and the checksum.
 
 use super::TarError;
-use crate::excerpt::excerpt_of;
+use crate::truncate::excerpt_of;
 
 /// Octal digits, or a big-endian binary number when the first bit is set; blank means zero.
 pub(super) fn number(field: &[u8]) -> Option<i64> {

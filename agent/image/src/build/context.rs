@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use shoal_dockerfile::{Errors, Ignore};
 use shoal_files::Folder;
-use shoal_files::written::Written;
+use shoal_files::writable_dirs::Written;
 use shoal_proto::v1::BuildSpec;
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;

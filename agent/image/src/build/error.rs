@@ -8,7 +8,7 @@ use shoal_dockerfile::{Diagnostic, Errors, Place};
 
 use super::tree::fits;
 use crate::error::ImageError;
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 
 /// Why a build came to nothing. Its text has the place in the Dockerfile, where there is one.
 #[derive(Debug, Clone, thiserror::Error)]

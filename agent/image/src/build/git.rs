@@ -14,7 +14,7 @@ use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use rustix::fs::ResolveFlags;
 use shoal_files::Folder;
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
-use shoal_files::written::Written;
+use shoal_files::writable_dirs::Written;
 use shoal_files::{Folder, MAX_PATH, Memory, Source, kind, regular};
 
 use crate::layer::{OPAQUE, attribute, is_whiteout};

@@ -23,7 +23,7 @@ use super::directories::{self, Directories};
 use super::path::{self, Name};
 use crate::remove::remove_tree;
 use shoal_files::archive::{Archive, Entry, Kind, TarError};
-use shoal_files::excerpt::excerpt_of;
+use shoal_files::truncate::excerpt_of;
 
 /// What the times of directories may take in memory until all is unpacked: those of some hundred
 /// thousand. An archive may name one directory a million times in a kilobyte.

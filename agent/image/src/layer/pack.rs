@@ -16,7 +16,7 @@ use shoal_files::{Entry, Folder, Packer, Source, Walk, kind};
 
 use super::directories::{OPAQUE, is_whiteout};
 use super::path::{self, Name};
-use shoal_files::excerpt::excerpt_of;
+use shoal_files::truncate::excerpt_of;
 
 /// A directory that was renamed, and whose content lies elsewhere in the layers below.
 const REDIRECT: &str = "trusted.overlay.redirect";

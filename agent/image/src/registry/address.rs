@@ -8,7 +8,7 @@ use reqwest::{Client, Response, Url};
 use super::client::{REDIRECTS, SILENCE, builder, is_redirect};
 use super::config::Trust;
 use super::reach::Reach;
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 
 /// Asks for a file where `reach` lets it; its body is still to come.
 ///

@@ -10,7 +10,7 @@ use super::reach::Near;
 use super::tls::is_authority;
 use crate::digest::Digest;
 use crate::reference::Reference;
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 use shoal_proto::spec::image_name::CLUSTER;
 
 /// Why a registry did not give what was asked for.

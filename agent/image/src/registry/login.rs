@@ -9,7 +9,7 @@ use super::config::is_loopback;
 use super::credentials::Credentials;
 use super::session::MAX_ANSWER;
 use super::{RegistryError, Session};
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 
 impl Session {
     /// What the registry asks for. Only its own answers count.

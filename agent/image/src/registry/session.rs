@@ -12,7 +12,7 @@ use super::client::{Answer, Ask, Client};
 use super::credentials::Credentials;
 use super::error::is_bad_moment;
 use super::{Backoff, RegistryError};
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 
 /// Longest error or token that is read.
 pub(super) const MAX_ANSWER: u64 = 64 << 10;

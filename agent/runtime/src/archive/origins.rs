@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use shoal_files::written::Written;
+use shoal_files::writable_dirs::Written;
 
 /// What tells a copy how far a link in a mount may lead: no further than whoever may have made it could go.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

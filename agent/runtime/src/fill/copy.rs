@@ -15,8 +15,8 @@ use rustix::fs::{
     utimensat,
 };
 use rustix::io::Errno;
-use shoal_files::durable::sync;
-use shoal_files::room::Room;
+use shoal_files::free_space::Room;
+use shoal_files::fsync::sync;
 use shoal_files::{Entry, Folder, Links, Walk, device, kind, mode, split, times};
 
 /// Set-user-id and set-group-id (inode(7)).

@@ -19,7 +19,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
 use serde::{Deserialize, Serialize};
-use shoal_files::durable::sync;
+use shoal_files::fsync::sync;
 use shoal_files::{Folder, times};
 
 use super::copy::become_like;

@@ -24,7 +24,7 @@ use rustix::fs::{OFlags, ResolveFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use shoal_files::Folder;
 use shoal_files::MountEntry;
-use shoal_files::way::open_plain;
+use shoal_files::traced_path::open_plain;
 
 use super::mount_options::Options;
 use super::nesting::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_image};

@@ -14,8 +14,8 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, readlinkat, statx};
 use rustix::io::Errno;
-use shoal_files::excerpt::excerpt;
-use shoal_files::shared::Shared;
+use shoal_files::shared_dirs::Shared;
+use shoal_files::truncate::excerpt;
 
 use crate::root::{Root, is_procfs};
 use crate::sys;

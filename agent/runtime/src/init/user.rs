@@ -3,7 +3,7 @@
 use std::io;
 
 use oci_spec::runtime::Mount;
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 
 use crate::root::Root;
 

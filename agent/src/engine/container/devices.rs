@@ -4,7 +4,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Stat, fstat, major, minor};
-use shoal_files::way::Way;
+use shoal_files::traced_path::Way;
 use shoal_files::{Folder, Walk, kind};
 use shoal_proto::v1::{self, ContainerSpec};
 use shoal_runtime::spec::Device;

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use shoal_files::MountTable;
-use shoal_files::shared::{Shared, is_hosts_own};
-use shoal_files::way::{Link, Way};
-use shoal_files::written::Written;
+use shoal_files::shared_dirs::{Shared, is_hosts_own};
+use shoal_files::traced_path::{Link, Way};
+use shoal_files::writable_dirs::Written;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{Origins, spec};
 

@@ -8,7 +8,7 @@ use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use rustix::fs::FileType;
 use shoal_files::MAX_PATH;
-use shoal_files::excerpt::excerpt;
+use shoal_files::truncate::excerpt;
 use shoal_files::{Folder, device, kind, split};
 use shoal_image::{Snapshot, remove_tree};
 use shoal_proto::spec::host_path::names_file;

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use shoal_files::durable::sync_entry;
+use shoal_files::fsync::sync_entry;
 use shoal_manager::file;
 
 const PARTIAL: &str = "partial";

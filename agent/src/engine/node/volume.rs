@@ -20,7 +20,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use serde::Serialize;
-use shoal_files::durable::sync_entry;
+use shoal_files::fsync::sync_entry;
 use shoal_image::remove_tree;
 use shoal_manager::file;
 use shoal_proto::spec::volume::{Kind, Source, VolumeOptionError};

@@ -1,4 +1,4 @@
-//! Keeps the node's list of the folders that containers have been able to write to ([`shoal_files::written`]): on the disk, and
+//! Keeps the node's list of the folders that containers have been able to write to ([`shoal_files::writable_dirs`]): on the disk, and
 //! as a copy beside the socket for those who may use that.
 
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use shoal_files::written::{MOST_BYTES, Written};
+use shoal_files::writable_dirs::{MOST_BYTES, Written};
 use shoal_manager::file;
 
 /// Paths from which on those are dropped that are not there. Until then a disk that is not mounted loses none.

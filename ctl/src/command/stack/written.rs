@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use shoal_compose::Stack;
-use shoal_files::shared::{is_hosts_own, is_within};
+use shoal_files::shared_dirs::{is_hosts_own, is_within};
 
 use super::here::Here;
 use crate::host::untrusted_path::{Foreign, How};

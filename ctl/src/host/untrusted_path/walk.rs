@@ -14,7 +14,7 @@ use rustix::fs::{
     readlinkat,
 };
 use rustix::io::Errno;
-use shoal_files::way::is_planted;
+use shoal_files::traced_path::is_planted;
 use shoal_files::{kind, regular_at};
 
 /// Links that are followed in one path (path_resolution(7)).

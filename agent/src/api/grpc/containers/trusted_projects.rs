@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-use shoal_files::written::Written;
+use shoal_files::writable_dirs::Written;
 use shoal_proto::v1::TrustProjectsRequest;
 use tonic::Status;
 

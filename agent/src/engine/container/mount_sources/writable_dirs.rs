@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use shoal_files::prior_links;
-use shoal_files::shared::is_hosts_own;
-use shoal_files::way::Way;
-use shoal_files::written::Written;
+use shoal_files::preexisting_symlinks;
+use shoal_files::shared_dirs::is_hosts_own;
+use shoal_files::traced_path::Way;
+use shoal_files::writable_dirs::Written;
 use shoal_proto::v1::Mount;
 
 use super::{Sources, other_places, pair, takes_links};
@@ -36,8 +36,11 @@ impl Sources<'_> {
             !folder.starts_with(&own)
                 && !self.node.written.ask(|list| list.folders.contains(*folder))
         };
-        let links =
-            written.folders.iter().filter(is_new).flat_map(|folder| prior_links::of(folder));
+        let links = written
+            .folders
+            .iter()
+            .filter(is_new)
+            .flat_map(|folder| preexisting_symlinks::of(folder));
         written.prior_links = links.filter_map(|link| pair(&link.path, &link.target)).collect();
         let listed = self.node.written.add(&written);
         listed.map_err(|error| format!("can't note the folders that it writes to: {error}"))
@@ -47,7 +50,7 @@ impl Sources<'_> {
     fn keep_inner_links(&self, files: &Path) {
         let is_open = |top: &PathBuf| !self.node.written.ask(|list| list.guarded.contains(top));
         let Some(top) = files.canonicalize().ok().filter(is_open) else { return };
-        for link in prior_links::of(&top) {
+        for link in preexisting_symlinks::of(&top) {
             if let Some(way) = Way::of(&link.path).ok().filter(|way| way.place.starts_with(&top)) {
                 self.against_others(&link.path, &way);
             }

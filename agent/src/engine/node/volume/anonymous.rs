@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 
-use shoal_files::durable::{sync, sync_entry};
+use shoal_files::fsync::{sync, sync_entry};
 use shoal_image::Digest;
 use shoal_proto::v1::Mount;
 

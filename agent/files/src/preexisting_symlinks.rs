@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Dir, FileType, OFlags, ResolveFlags};
 
-use crate::way::{Link, open_plain};
+use crate::traced_path::{Link, open_plain};
 use crate::{Folder, kind, resolve};
 
 /// `./data`, `./volumes/db`, `./docker/volumes/db`.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rustix::fs::fstat;
 
-use crate::way::Way;
+use crate::traced_path::Way;
 
 /// A device, and an inode of it.
 type Identity = (u64, u64);
