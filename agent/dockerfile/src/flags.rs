@@ -3,7 +3,7 @@
 use shoal_proto::text::suggest::did_you_mean;
 
 use crate::diagnostic::{Diagnostic, Place, shortened};
-use crate::text::Text;
+use crate::expandable::Text;
 
 /// The options that are written, until each has been asked for.
 #[derive(Debug)]

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use crate::diagnostic::{Diagnostic, Place};
-use crate::effort::Effort;
-use crate::scope::Scope;
+use crate::expandable::variables;
+use crate::expansion_limit::Effort;
 use crate::shell::{self, Style};
-use crate::text::variables;
+use crate::variable_scope::Scope;
 
 /// Lines of a Dockerfile that are a file for an instruction.
 #[derive(Debug, Clone)]

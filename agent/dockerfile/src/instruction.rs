@@ -7,13 +7,13 @@ use shoal_proto::text::suggest::did_you_mean;
 use shoal_proto::units::duration;
 
 use crate::diagnostic::{Diagnostic, Place, shortened};
+use crate::dockerignore::Ignore;
+use crate::expandable::Text;
 use crate::flags::Flags;
 use crate::heredoc::{Heredoc, Marker};
-use crate::ignore::Ignore;
 use crate::line::{Line, Lines};
 use crate::mount::MountOptions;
-use crate::text::Text;
-use crate::{Add, Argument, Command, Copy, Files, HealthCheck, Kind, Network, Pair, Run, words};
+use crate::{Add, Argument, Command, Copy, Files, HealthCheck, Kind, Network, Pair, Run, tokenize};
 
 /// Of one command. Each is held against all others when its container is made.
 const MOST_MOUNTS: usize = 256;
@@ -58,10 +58,10 @@ impl<'a> Statement<'a> {
     /// Reads a line from a byte on, and the heredocs below it.
     pub(crate) fn read(line: &'a Line, from: usize, lines: &mut Lines) -> Result<Self, Diagnostic> {
         let text = line.text[from..].trim_end();
-        let (name, arguments) = words::first(text);
+        let (name, arguments) = tokenize::first(text);
         let arguments = from + arguments;
         let escape = lines.escape;
-        let (options, rest) = words::options(&line.text[arguments..], escape);
+        let (options, rest) = tokenize::options(&line.text[arguments..], escape);
         let options = options.into_iter().map(|(at, word)| (line.place(arguments + at), word));
         let at = arguments + rest;
         let mut statement = Self {
@@ -112,7 +112,7 @@ impl<'a> Statement<'a> {
         let texts: Vec<Text> = match self.list()? {
             Some(list) => list.into_iter().map(|raw| self.text(0, raw)).collect(),
             None => {
-                let words = words::plain(self.rest).into_iter();
+                let words = tokenize::plain(self.rest).into_iter();
                 words.map(|(at, raw)| self.text(at, raw)).collect()
             }
         };
@@ -188,7 +188,7 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
 fn put_off(statement: &Statement<'_>, lines: &mut Lines) -> Result<String, Diagnostic> {
     statement.one()?;
     let (line, at) = (statement.line, statement.at);
-    let inner = words::first(statement.rest).0.to_ascii_uppercase();
+    let inner = tokenize::first(statement.rest).0.to_ascii_uppercase();
     if matches!(&inner[..], "ONBUILD" | "FROM" | "MAINTAINER") {
         return Err(statement.error(format!("{inner} can't be put off by ONBUILD")));
     }
@@ -201,13 +201,13 @@ fn put_off(statement: &Statement<'_>, lines: &mut Lines) -> Result<String, Diagn
 
 /// `NAME=VALUE …`, or the older `NAME VALUE` whose value is the rest.
 fn pairs(statement: &Statement<'_>) -> Result<Vec<Pair>, Diagnostic> {
-    let words = words::quoted(statement.rest, statement.escape);
+    let words = tokenize::quoted(statement.rest, statement.escape);
     let name = &statement.name;
     let Some((_, first)) = words.first() else {
         return Err(statement.error(format!("{name} needs a NAME=VALUE")));
     };
     if !first.contains('=') {
-        let (first, at) = words::first(statement.rest);
+        let (first, at) = tokenize::first(statement.rest);
         let value = &statement.rest[at..];
         if value.is_empty() {
             let first = shortened(first);
@@ -232,7 +232,7 @@ fn pairs(statement: &Statement<'_>) -> Result<Vec<Pair>, Diagnostic> {
 }
 
 fn arguments(statement: &Statement<'_>) -> Result<Vec<Argument>, Diagnostic> {
-    let words = words::quoted(statement.rest, statement.escape);
+    let words = tokenize::quoted(statement.rest, statement.escape);
     if words.is_empty() {
         return Err(statement.error("ARG needs a NAME or a NAME=DEFAULT"));
     }
@@ -347,7 +347,7 @@ fn health_check(statement: &mut Statement<'_>) -> Result<HealthCheck, Diagnostic
     if let Some((place, text)) = statement.flags.one("retries")? {
         check.retries = text.parse().map_err(|_| place.error("--retries needs a number"))?;
     }
-    let (kind, at) = words::first(statement.rest);
+    let (kind, at) = tokenize::first(statement.rest);
     let (kind, command) = (kind.to_ascii_uppercase(), &statement.rest[at..]);
     let test = list(command).map_err(|reason| statement.place(at).error(reason))?;
     match (&kind[..], test) {

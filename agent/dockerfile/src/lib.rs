@@ -39,40 +39,40 @@
 //! leaves ENV, LABEL, ARG and `--mount` as one text, takes the escapes off that variables need, and stops
 //! at the first error.
 
-mod change;
-mod check;
+mod commit_changes;
 mod diagnostic;
 mod directive;
-mod effort;
+mod dockerignore;
+mod expandable;
+mod expansion_limit;
 mod expose;
 mod flags;
 mod glob;
 mod heredoc;
-mod ignore;
 mod instruction;
 mod line;
+mod lint;
 mod mount;
 mod parse;
 mod path;
 mod plan;
-mod scope;
 mod shell;
-mod state;
-mod text;
+mod stage_state;
+mod tokenize;
+mod variable_scope;
 mod variables;
-mod words;
 
-pub use change::{ChangeError, change};
-pub use check::Warning;
+pub use commit_changes::{ChangeError, change};
 pub use diagnostic::{Diagnostic, Errors, Place};
+pub use dockerignore::{Ignore, Matches, Pattern, PatternError};
+pub use expandable::Text;
 pub use expose::exposed_ports;
 pub use heredoc::Heredoc;
-pub use ignore::{Ignore, Matches, Pattern, PatternError};
+pub use lint::Warning;
 pub use mount::{Mount, MountOptions, Owner, Sharing};
 pub use plan::{Origin, Plan, PlanOptions, PlannedStage};
-pub use scope::Scope;
-pub use state::{Process, RunConfig, Script, StageState};
-pub use text::Text;
+pub use stage_state::{Process, RunConfig, Script, StageState};
+pub use variable_scope::Scope;
 
 /// A file that was understood.
 #[derive(Debug, Clone)]

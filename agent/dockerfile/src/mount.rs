@@ -7,10 +7,10 @@ use shoal_proto::ByteSize;
 use shoal_proto::text::suggest::{any_of, did_you_mean};
 
 use crate::diagnostic::{Diagnostic, Place, shortened};
+use crate::expandable::variables;
 use crate::path::{clean, join};
-use crate::scope::Scope;
 use crate::shell::Style;
-use crate::text::variables;
+use crate::variable_scope::Scope;
 
 const TYPES: [&str; 5] = ["bind", "cache", "secret", "ssh", "tmpfs"];
 const KEYS: [&str; 19] = [

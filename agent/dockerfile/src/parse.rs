@@ -4,7 +4,7 @@ use crate::diagnostic::{Diagnostic, Errors, Place, Source, shortened};
 use crate::directive::Directives;
 use crate::instruction::{self, Statement};
 use crate::line::{Line, Lines};
-use crate::{Dockerfile, Instruction, Kind, Stage, words};
+use crate::{Dockerfile, Instruction, Kind, Stage, tokenize};
 
 impl Dockerfile {
     /// Reads a file; its name is for messages.
@@ -35,7 +35,7 @@ impl Dockerfile {
     }
 
     fn add(&mut self, line: &Line, lines: &mut Lines) -> Result<(), Diagnostic> {
-        let name = words::first(&line.text).0;
+        let name = tokenize::first(&line.text).0;
         if name.eq_ignore_ascii_case("FROM") {
             self.stages.push(stage(line, lines)?);
             return Ok(());
@@ -78,7 +78,7 @@ impl Instruction {
 fn stage(line: &Line, lines: &mut Lines) -> Result<Stage, Diagnostic> {
     let mut statement = Statement::read(line, 0, lines)?;
     let platform = statement.flags.text("platform", statement.escape)?;
-    let (base, name) = match words::plain(statement.rest)[..] {
+    let (base, name) = match tokenize::plain(statement.rest)[..] {
         [(at, base)] => (statement.text(at, base), None),
         [(at, base), (_, word), (place, name)] if word.eq_ignore_ascii_case("as") => {
             let lower = name.to_ascii_lowercase();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::text::suggest::{any_of, did_you_mean, nearest};
 
 use crate::diagnostic::{Diagnostic, Errors, Place, shortened};
-use crate::scope::Scope;
+use crate::variable_scope::Scope;
 use crate::{Dockerfile, Instruction, Kind, Stage};
 
 /// Names of stages that fit into a message.

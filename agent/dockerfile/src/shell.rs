@@ -3,7 +3,7 @@
 use std::str::Chars;
 
 use crate::diagnostic::shortened;
-use crate::effort::Effort;
+use crate::expansion_limit::Effort;
 use crate::glob;
 
 /// Values grow by what they refer to, up to here.

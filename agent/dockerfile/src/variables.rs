@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::diagnostic::Place;
+use crate::expandable::Text;
 use crate::mount::MountOptions;
-use crate::text::Text;
 use crate::{Files, Kind};
 
 impl Kind {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::diagnostic::{Diagnostic, Place};
-use crate::effort::Effort;
+use crate::expansion_limit::Effort;
 use crate::shell::{self, Style};
 use crate::{Argument, Instruction, Kind};
 

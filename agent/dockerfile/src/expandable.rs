@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::diagnostic::{Diagnostic, Place};
-use crate::effort::Effort;
-use crate::scope::Scope;
+use crate::expansion_limit::Effort;
 use crate::shell::{self, Style};
+use crate::variable_scope::Scope;
 
 /// A text that may hold variables, quotes and escapes.
 #[derive(Clone)]

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use crate::diagnostic::{Errors, shortened};
-use crate::scope::Scope;
-use crate::state::{RunConfig, StageState};
+use crate::stage_state::{RunConfig, StageState};
+use crate::variable_scope::Scope;
 use crate::{Instruction, Kind};
 
 /// Why an instruction can't be followed.

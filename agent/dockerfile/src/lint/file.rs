@@ -6,7 +6,7 @@ use shoal_proto::text::suggest::did_you_mean;
 
 use super::Log;
 use crate::diagnostic::{Place, shortened};
-use crate::{Dockerfile, Kind, Plan, PlanOptions, Scope, Stage, words};
+use crate::{Dockerfile, Kind, Plan, PlanOptions, Scope, Stage, tokenize};
 
 pub(super) fn check(file: &Dockerfile, plan: &Plan, options: &PlanOptions, log: &mut Log<'_>) {
     for gap in &file.gaps {
@@ -38,12 +38,12 @@ pub(super) fn check(file: &Dockerfile, plan: &Plan, options: &PlanOptions, log: 
 fn casing(file: &Dockerfile, log: &mut Log<'_>) {
     let mut all: Vec<(&Place, &[String], &str)> = Vec::new();
     for stage in &file.stages {
-        all.push((&stage.place, &stage.comments, words::first(&stage.original).0));
+        all.push((&stage.place, &stage.comments, tokenize::first(&stage.original).0));
         all.extend(
             stage
                 .instructions
                 .iter()
-                .map(|one| (&one.place, &one.comments[..], words::first(&one.original).0)),
+                .map(|one| (&one.place, &one.comments[..], tokenize::first(&one.original).0)),
         );
     }
     let lower = all.iter().filter(|(.., name)| is_lower(name)).count();

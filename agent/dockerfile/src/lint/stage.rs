@@ -7,7 +7,7 @@ use shoal_proto::text::suggest::did_you_mean;
 use super::Log;
 use crate::diagnostic::{Place, shortened};
 use crate::path::clean;
-use crate::state::texts;
+use crate::stage_state::texts;
 use crate::{
     Command, Dockerfile, Files, Ignore, Instruction, Kind, Origin, Pair, Plan, RunConfig,
     StageState,

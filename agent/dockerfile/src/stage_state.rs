@@ -8,7 +8,7 @@ use crate::expose::exposed_ports;
 use crate::heredoc::Marker;
 use crate::mount::Mount;
 use crate::path::join;
-use crate::scope::Scope;
+use crate::variable_scope::Scope;
 use crate::{Command, HealthCheck, Instruction, Kind, Pair, Run, Stage};
 
 /// How an image's containers are run, in Docker's form: the `config` of its configuration.
