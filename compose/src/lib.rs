@@ -3,37 +3,37 @@
 //!
 //! 1. [`yaml`]: each file is a [`tree`] whose nodes know their place and tag.
 //! 2. [`load`]: variables are replaced ([`interpolate`]), everything becomes what the table of the
-//!    specification ([`spec`]) wants ([`mod@read`]), short forms become long ones ([`short`]), and
+//!    specification ([`spec`]) wants ([`mod@normalize`]), short forms become long ones ([`short_syntax`]), and
 //!    other files are included and extended.
 //! 3. [`merge`]: files go over each other, by the same table.
-//! 4. [`Project`]: what nobody said is filled in ([`complete`]), and all of it must fit together
-//!    ([`check`]); it can be printed ([`print`]).
+//! 4. [`Project`]: what nobody said is filled in ([`defaults`]), and all of it must fit together
+//!    ([`validate`]); it can be printed ([`print`]).
 //! 5. [`stack`]: what the cluster is asked for. Only this step refuses what the specification allows.
 //!
 //! What nobody understands is an error at its place, never passed over.
 
-mod check;
-mod complete;
+mod defaults;
 mod diagnostic;
 pub mod dotenv;
-mod go;
+mod go_format;
 mod interpolate;
 mod load;
+mod mapping_reader;
 mod merge;
 mod name;
+mod normalize;
 mod number;
 mod path;
 mod print;
 mod project;
-mod read;
-mod section;
 mod service;
-mod short;
+mod shellwords;
+mod short_syntax;
 mod spec;
 mod stack;
 mod tree;
+mod validate;
 mod variable;
-mod words;
 mod yaml;
 
 use std::collections::BTreeMap;

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use crate::complete::settle;
+use crate::defaults::settle;
 use crate::diagnostic::Log;
 use crate::merge::{merge, strip};
-use crate::read::Reader;
+use crate::normalize::Reader;
 use crate::spec::TOP;
 use crate::tree::{Map, Node, Origin, Place, Tag, Value, weight_of};
 use crate::{SourceFile, interpolate, path, yaml};

@@ -7,7 +7,7 @@ use crate::diagnostic::Log;
 use crate::dotenv::Unset;
 use crate::load::{Environment, Environments, ReadFile};
 use crate::tree::{Key, Map, Node, Value, weight_of};
-use crate::{check, complete, dotenv, path, print};
+use crate::{defaults, dotenv, path, print, validate};
 
 /// Every attribute of the specification, as the table of it has them; each value knows its place.
 /// Serialized, it is what Compose's own `config` prints.
@@ -36,7 +36,7 @@ impl Project {
         mut log: Log,
         files: ReadFile<'_>,
     ) -> Self {
-        complete::complete(&mut root, &name);
+        defaults::complete(&mut root, &name);
         let mut inactive = Map::new();
         let services = root.as_map_mut().and_then(|entries| entries.get_mut("services"));
         if let Some(services) = services.and_then(Node::as_map_mut) {
@@ -44,7 +44,7 @@ impl Project {
             let (active, others) = all.into_iter().partition(|(_, it)| is_active(it, profiles));
             (*services, inactive) = (active, others);
         }
-        check::check(&root, &inactive, &mut log);
+        validate::check(&root, &inactive, &mut log);
         let seccomp = BTreeMap::new();
         let mut project = Self { name, root, inactive, environments, seccomp, log };
         project.read_files(files);

@@ -1,23 +1,23 @@
 //! What one service of a project asks of the cluster.
 
-mod access;
 mod container;
-mod depends;
+mod depends_on;
 mod deploy;
 mod device;
 mod dns;
-mod generic;
+mod generic_resources;
 mod health;
 mod hook;
+mod host_config;
 mod image;
 mod limits;
 mod mode;
 mod namespace;
 mod network;
-mod payload;
 mod placement;
 mod port;
 mod schedule;
+mod secrets_configs;
 mod update;
 mod volume;
 mod volumes_from;
@@ -25,7 +25,7 @@ mod volumes_from;
 use shoal_proto::v1::{Resources, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec};
 
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 use crate::stack::Names;
 use crate::tree::Node;
 pub(crate) use container::{extra_hosts, ulimits};
@@ -76,14 +76,14 @@ pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) ->
         "" => network::read(names, (name, &container.name), &mut section, log),
         _ => Vec::new(),
     };
-    access::read(names, name, &mut section, &mut container, log);
+    host_config::read(names, name, &mut section, &mut container, log);
     dns::read(&mut section, &mut container, log);
     spec.ports = port::read(&mut section, log);
     if !container.network_mode.is_empty() {
         spec.ports.clear();
     }
-    spec.depends_on = depends::read(names, &mut section, log);
-    depends::add_shared(&container, &mut spec.depends_on);
+    spec.depends_on = depends_on::read(names, &mut section, log);
+    depends_on::add_shared(&container, &mut spec.depends_on);
     let swap = section.place_of("memswap_limit");
     container.limits = Some(limits::read(&mut section, log));
     task.container = Some(container);

@@ -3,13 +3,13 @@
 
 mod build;
 mod deploy;
-mod resource;
 mod service;
+mod top_level;
 
-use crate::short::{self, Expand};
+use crate::short_syntax::{self, Expand};
 use crate::tree::{Node, Value};
-use resource::{CONFIG, MODEL, NETWORK, SECRET, VOLUME};
 use service::SERVICE;
+use top_level::{CONFIG, MODEL, NETWORK, SECRET, VOLUME};
 
 /// What may stand at a place.
 #[derive(Clone, Copy)]
@@ -122,24 +122,24 @@ const TEXTS: Kind = Kind::List(&Kind::Text, Same::Whole);
 /// Texts of which each is there once.
 const SET: Kind = Kind::List(&Kind::Text, Same::Name);
 /// `NAME: value`, or `NAME=value` in a list.
-const LABELS: Kind = Kind::Short(short::pairs, &Kind::Map(&Kind::Value));
-const VARIABLES: Kind = Kind::Short(short::pairs, &Kind::Map(&Kind::Variable));
+const LABELS: Kind = Kind::Short(short_syntax::pairs, &Kind::Map(&Kind::Value));
+const VARIABLES: Kind = Kind::Short(short_syntax::pairs, &Kind::Map(&Kind::Variable));
 /// Those that may come from variables without a value, where Docker passes over an empty one.
-const GIVEN: Kind = Kind::Short(short::present, &TEXTS);
-const GIVEN_SET: Kind = Kind::Short(short::present, &SET);
+const GIVEN: Kind = Kind::Short(short_syntax::present, &TEXTS);
+const GIVEN_SET: Kind = Kind::Short(short_syntax::present, &SET);
 /// Options that something else understands.
 const OPTIONS: Kind = Kind::Map(&Kind::Value);
 
 pub(crate) const TOP: Kind = Kind::Record(&[
-    a("configs", Kind::Map(&Kind::Short(short::external, &Kind::Record(CONFIG)))),
+    a("configs", Kind::Map(&Kind::Short(short_syntax::external, &Kind::Record(CONFIG)))),
     a("include", Kind::List(&Kind::Named("path", &Kind::Record(INCLUDE)), Same::Whole)),
     a("models", Kind::Map(&Kind::Record(MODEL))),
     always("name", Kind::Text),
-    a("networks", Kind::Map(&Kind::Short(short::external, &Kind::Record(NETWORK)))),
-    a("secrets", Kind::Map(&Kind::Short(short::external, &Kind::Record(SECRET)))),
+    a("networks", Kind::Map(&Kind::Short(short_syntax::external, &Kind::Record(NETWORK)))),
+    a("secrets", Kind::Map(&Kind::Short(short_syntax::external, &Kind::Record(SECRET)))),
     always("services", Kind::Map(&Kind::Record(SERVICE))),
     a("version", Kind::Text),
-    a("volumes", Kind::Map(&Kind::Short(short::volume_resource, &Kind::Record(VOLUME)))),
+    a("volumes", Kind::Map(&Kind::Short(short_syntax::volume_resource, &Kind::Record(VOLUME)))),
 ]);
 
 const INCLUDE: &[Attribute] = &[

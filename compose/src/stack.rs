@@ -4,8 +4,8 @@ mod build;
 mod driver_opts;
 mod ip_range;
 mod network;
-mod payload;
 mod project_path;
+mod secrets_configs;
 mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +14,9 @@ use shoal_proto::v1::{NetworkSpec, PayloadKind, PortSpec, StackService, StackSpe
 
 pub use build::ServiceBuild;
 pub(crate) use network::ranges;
-pub use payload::PayloadFile;
 pub use project_path::ProjectPath;
 pub(crate) use project_path::written;
+pub use secrets_configs::PayloadFile;
 
 use crate::diagnostic::{Diagnostic, Log};
 use crate::tree::{Node, Place, Value};
@@ -191,8 +191,8 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> Read {
     check_container_names(project, log);
     let mut networks = network::read(of("networks"), log);
     let volumes = volume::read(of("volumes"), log);
-    let secrets = payload::read(project, PayloadKind::Secret, of("secrets"), log);
-    let configs = payload::read(project, PayloadKind::Config, of("configs"), log);
+    let secrets = secrets_configs::read(project, PayloadKind::Secret, of("secrets"), log);
+    let configs = secrets_configs::read(project, PayloadKind::Config, of("configs"), log);
     let names = Names {
         project,
         networks: network::own(&networks),
@@ -204,8 +204,8 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> Read {
             })
             .collect(),
         awaited: project.services().flat_map(|(_, service)| awaited_by(service)).collect(),
-        secrets: payload::names(&secrets),
-        configs: payload::names(&configs),
+        secrets: secrets_configs::names(&secrets),
+        configs: secrets_configs::names(&configs),
     };
     // They are large: there is no place for some that nobody has.
     let mut services = Vec::with_capacity(project.services().count());
@@ -238,7 +238,7 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> Read {
             log.error(place, format!("{path}: {error}"));
         }
     }
-    let (payloads, files) = payload::kept(secrets.into_iter().chain(configs), &services);
+    let (payloads, files) = secrets_configs::kept(secrets.into_iter().chain(configs), &services);
     let volumes = volumes.into_iter().map(|(volume, _)| volume).collect();
     let paths = project_path::read(project, &services, log);
     let builds = build::read(project, &services, log);

@@ -63,7 +63,7 @@ pub(crate) enum Value {
     /// Something that can't be read; the log says why.
     Wrong,
     Bool(bool),
-    /// As written, until [`crate::read`] has seen what it is for.
+    /// As written, until [`crate::normalize`] has seen what it is for.
     Number(String),
     Text(String),
     List(Vec<Node>),

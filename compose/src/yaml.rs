@@ -1,6 +1,6 @@
 //! YAML as a tree whose nodes know their place. Anchors, aliases and merge keys are resolved here.
 
-mod tab;
+mod tab_indent;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ const MAX_DOCUMENTS: usize = 100;
 pub(crate) fn parse(file: u32, text: &str, log: &mut Log) -> Option<Vec<Node>> {
     // Some editors put it first; it is no part of the text.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let text = tab::replace(text);
+    let text = tab_indent::replace(text);
     // A line that the file ends in has no end of its own, as in Compose.
     let options = options! { block_scalar_eof_without_line_feed: true, emit_comments: false };
     let events = Parser::new_from_str_with_options(&text, options);

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use shoal_proto::spec::{signal, template};
 use shoal_proto::v1::{ContainerSpec, Ulimit};
 
-use super::{health, hook, payload, port, volume};
+use super::{health, hook, port, secrets_configs, volume};
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
+use crate::mapping_reader::{Section, whole};
 use crate::stack::Names;
 use crate::tree::{Node, Value};
 
@@ -20,7 +20,7 @@ pub(super) fn read(names: &Names<'_>, section: &mut Section<'_>, log: &mut Log) 
         hostname: section.parsed("hostname", log, hostname).unwrap_or_default(),
         labels: section.labels("labels"),
         mounts: volume::read(names, section, log),
-        payloads: payload::read(names, section, log),
+        payloads: secrets_configs::read(names, section, log),
         healthcheck: health::read(section, log),
         stop_signal: section.parsed("stop_signal", log, stop_signal).unwrap_or_default(),
         stop_grace_period: section.duration("stop_grace_period"),

@@ -3,9 +3,9 @@
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{EndpointMode, Resources, RestartCondition, ServiceSpec, TaskSpec};
 
-use super::{device, generic, placement, update};
+use super::{device, generic_resources, placement, update};
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
+use crate::mapping_reader::{Section, whole};
 use crate::stack::Names;
 
 /// All but how many tasks there are.
@@ -38,7 +38,7 @@ pub(super) fn read(
             own.pids = limited.pids;
         }
         if let Some(mut reserved) = resources.part("reservations") {
-            task.generic_reservations = generic::read(&mut reserved, log);
+            task.generic_reservations = generic_resources::read(&mut reserved, log);
             let container = task.container.get_or_insert_default();
             device::requested(&mut reserved, "devices", container, log);
             amounts(reserved, task.reservations.get_or_insert_default(), log);

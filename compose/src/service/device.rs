@@ -4,7 +4,7 @@
 use shoal_proto::v1::{ContainerSpec, Device};
 
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
+use crate::mapping_reader::{Section, whole};
 
 /// What NVIDIA's driver can be asked to bring along; a CDI description brings all of it.
 const OF_GPUS: [&str; 10] = [

@@ -4,7 +4,7 @@ use shoal_proto::net::resolver;
 use shoal_proto::v1::ContainerSpec;
 
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 
 pub(super) fn read(section: &mut Section<'_>, spec: &mut ContainerSpec, log: &mut Log) {
     let server = |text: &str| resolver::server(text).map(|server| server.to_string());

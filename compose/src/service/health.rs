@@ -3,7 +3,7 @@
 use shoal_proto::v1::HealthCheck;
 
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
+use crate::mapping_reader::{Section, whole};
 use crate::tree::Node;
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<HealthCheck> {

@@ -4,7 +4,7 @@ use shoal_proto::v1::Hook;
 
 use super::container::{environment, words};
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 
 pub(super) fn read(service: &mut Section<'_>, key: &str, log: &mut Log) -> Vec<Hook> {
     let path = service.at(key);

@@ -8,7 +8,7 @@ use shoal_proto::units::duration;
 use shoal_proto::v1::{PullPolicy, TaskSpec};
 
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 

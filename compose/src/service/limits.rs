@@ -4,7 +4,7 @@ use shoal_proto::v1::{BlockIo, ContainerLimits, DeviceLimit, TaskSpec};
 
 use super::deploy::{bytes, cpus};
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
+use crate::mapping_reader::{Section, whole};
 use crate::tree::Place;
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> ContainerLimits {

@@ -4,7 +4,7 @@ use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{GlobalJobMode, GlobalMode, ReplicatedJobMode, ReplicatedMode, ServiceMode};
 
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
+use crate::mapping_reader::{Section, whole};
 use crate::tree::Place;
 
 /// `deploy.mode`.

@@ -3,7 +3,7 @@
 use shoal_proto::spec::colocation::OF_SERVICE;
 
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 use crate::stack::Names;
 
 /// A mode of which `own` are those that say nothing of another container.

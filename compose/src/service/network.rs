@@ -8,7 +8,7 @@ use shoal_proto::v1::{InterfaceSpec, NetworkAttachmentSpec, NetworkSpec};
 
 use super::namespace;
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
+use crate::mapping_reader::{Section, whole};
 use crate::stack::{Names, ranges};
 
 /// What belongs to a network, with whether a service without one can have it all the same.

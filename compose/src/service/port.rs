@@ -3,8 +3,8 @@
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
-use crate::short::{address, protocol, range};
+use crate::mapping_reader::{Section, whole};
+use crate::short_syntax::{address, protocol, range};
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Vec<PortSpec> {
     let path = service.at("ports");

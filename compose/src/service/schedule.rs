@@ -4,7 +4,7 @@
 use shoal_proto::v1::{ConcurrencyPolicy, Schedule};
 
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 
 const NAMES: [&str; 6] = ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@hourly"];
 

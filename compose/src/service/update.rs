@@ -3,7 +3,7 @@
 use shoal_proto::v1::{UpdateConfig, UpdateFailureAction, UpdateOrder};
 
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
+use crate::mapping_reader::{Section, whole};
 
 pub(super) const UPDATE: &str = "update_config";
 pub(super) const ROLLBACK: &str = "rollback_config";

@@ -4,9 +4,9 @@ use shoal_proto::v1::{Mount, MountType};
 
 use super::deploy::bytes;
 use crate::diagnostic::Log;
+use crate::mapping_reader::Section;
 use crate::number;
 use crate::path;
-use crate::section::Section;
 use crate::stack::Names;
 use crate::tree::{Place, Value};
 

@@ -4,7 +4,7 @@ use shoal_proto::v1::{Mount, MountType, VolumesFrom};
 
 use super::volume;
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 use crate::stack::Names;
 use crate::tree::Node;
 

@@ -2,10 +2,10 @@
 
 use super::service::{HOSTS, PAYLOAD, ULIMITS};
 use super::{Attribute, GIVEN, Kind, LABELS, SET, Same, TEXTS, VARIABLES, a};
-use crate::short;
+use crate::short_syntax;
 
 pub(super) const BUILD: &[Attribute] = &[
-    a("additional_contexts", Kind::Short(short::pairs, &Kind::Map(&Kind::Context))),
+    a("additional_contexts", Kind::Short(short_syntax::pairs, &Kind::Map(&Kind::Context))),
     a("args", VARIABLES),
     a("cache_from", GIVEN),
     a("cache_to", GIVEN),
@@ -26,7 +26,7 @@ pub(super) const BUILD: &[Attribute] = &[
     a("sbom", Kind::Text),
     a("secrets", Kind::List(&PAYLOAD, Same::Whole)),
     a("shm_size", Kind::Bytes),
-    a("ssh", Kind::Short(short::pairs, &Kind::Map(&Kind::Path))),
+    a("ssh", Kind::Short(short_syntax::pairs, &Kind::Map(&Kind::Path))),
     a("tags", SET),
     a("target", Kind::Text),
     a("ulimits", ULIMITS),

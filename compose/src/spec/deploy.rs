@@ -1,7 +1,7 @@
 //! `deploy:` of a service.
 
 use super::{Attribute, Kind, LABELS, Same, TEXTS, a, always, there, wanted};
-use crate::short;
+use crate::short_syntax;
 
 pub(super) const DEPLOY: &[Attribute] = &[
     a("endpoint_mode", Kind::Text),
@@ -68,8 +68,10 @@ const GENERIC: &[Attribute] = &[wanted(
     "a kind and a number, as in {kind: gpu, value: 2}",
 )];
 
-pub(super) const DEVICE_REQUESTS: Kind =
-    Kind::List(&Kind::Short(short::device_request, &Kind::Record(DEVICE_REQUEST)), Same::Whole);
+pub(super) const DEVICE_REQUESTS: Kind = Kind::List(
+    &Kind::Short(short_syntax::device_request, &Kind::Record(DEVICE_REQUEST)),
+    Same::Whole,
+);
 
 const DEVICE_REQUEST: &[Attribute] = &[
     a("capabilities", TEXTS),

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::name::container_name;
 use crate::service::check_policy;
-use crate::short;
+use crate::short_syntax;
 
 pub(super) const SERVICE: &[Attribute] = &[
     a("annotations", LABELS),
@@ -22,7 +22,7 @@ pub(super) const SERVICE: &[Attribute] = &[
     // Swarm's name for `cgroup`.
     a("cgroupns_mode", Kind::Text),
     always("command", Kind::Words),
-    a("configs", Kind::List(&PAYLOAD, Same::By(short::config_target))),
+    a("configs", Kind::List(&PAYLOAD, Same::By(short_syntax::config_target))),
     a("container_name", Kind::Checked(container_name)),
     a("cpu_count", Kind::Whole),
     a("cpu_percent", Kind::Fraction),
@@ -34,26 +34,26 @@ pub(super) const SERVICE: &[Attribute] = &[
     a("cpus", Kind::Fraction),
     a("cpuset", Kind::Text),
     there("credential_spec", Kind::Record(CREDENTIALS)),
-    a("depends_on", Kind::Short(short::dependencies, &Kind::Map(&Kind::Record(DEPENDENCY)))),
+    a("depends_on", Kind::Short(short_syntax::dependencies, &Kind::Map(&Kind::Record(DEPENDENCY)))),
     there("deploy", Kind::Record(DEPLOY)),
     there("develop", Kind::Record(DEVELOP)),
     a("device_cgroup_rules", TEXTS),
     a(
         "devices",
-        Kind::List(&Kind::Short(short::device, &Kind::Record(DEVICE)), Same::Of("target")),
+        Kind::List(&Kind::Short(short_syntax::device, &Kind::Record(DEVICE)), Same::Of("target")),
     ),
     a("dns", GIVEN_SET),
     a("dns_opt", GIVEN_SET),
     a("dns_search", GIVEN_SET),
     a("domainname", Kind::Text),
     always("entrypoint", Kind::Words),
-    a("env_file", Kind::Short(short::alone, &Kind::List(&ENV_FILE, Same::Of("path")))),
+    a("env_file", Kind::Short(short_syntax::alone, &Kind::List(&ENV_FILE, Same::Of("path")))),
     a("environment", VARIABLES),
     a("expose", SET),
     a("extends", Kind::Named("service", &Kind::Record(EXTENDS))),
     a("external_links", TEXTS),
     a("extra_hosts", HOSTS),
-    a("gpus", Kind::Short(short::gpus, &DEVICE_REQUESTS)),
+    a("gpus", Kind::Short(short_syntax::gpus, &DEVICE_REQUESTS)),
     a("group_add", TEXTS),
     there("healthcheck", Kind::Record(HEALTHCHECK)),
     a("hostname", Kind::Text),
@@ -70,9 +70,9 @@ pub(super) const SERVICE: &[Attribute] = &[
     a("mem_reservation", Kind::Bytes),
     there("mem_swappiness", Kind::Bytes),
     a("memswap_limit", Kind::Bytes),
-    a("models", Kind::Short(short::names, &Kind::Map(&Kind::Record(MODEL)))),
+    a("models", Kind::Short(short_syntax::names, &Kind::Map(&Kind::Record(MODEL)))),
     a("network_mode", Kind::Text),
-    a("networks", Kind::Short(short::names, &Kind::Map(&Kind::Record(ATTACHMENT)))),
+    a("networks", Kind::Short(short_syntax::names, &Kind::Map(&Kind::Record(ATTACHMENT)))),
     a("oom_kill_disable", Kind::Bool),
     a("oom_score_adj", Kind::Whole),
     a("pid", Kind::Text),
@@ -80,7 +80,10 @@ pub(super) const SERVICE: &[Attribute] = &[
     a("platform", Kind::Text),
     a(
         "ports",
-        Kind::Short(short::ports, &Kind::List(&Kind::Record(PORT), Same::By(short::port_key))),
+        Kind::Short(
+            short_syntax::ports,
+            &Kind::List(&Kind::Record(PORT), Same::By(short_syntax::port_key)),
+        ),
     ),
     a("post_start", Kind::List(&Kind::Record(HOOK), Same::Whole)),
     a("pre_start", Kind::List(&Kind::Record(HOOK), Same::Whole)),
@@ -94,7 +97,7 @@ pub(super) const SERVICE: &[Attribute] = &[
     a("restart", Kind::Text),
     a("runtime", Kind::Text),
     there("scale", Kind::Count),
-    a("secrets", Kind::List(&PAYLOAD, Same::By(short::secret_target))),
+    a("secrets", Kind::List(&PAYLOAD, Same::By(short_syntax::secret_target))),
     a("security_opt", TEXTS),
     a("shm_size", Kind::Bytes),
     a("stdin_open", Kind::Bool),
@@ -111,7 +114,7 @@ pub(super) const SERVICE: &[Attribute] = &[
     a("uts", Kind::Text),
     a(
         "volumes",
-        Kind::List(&Kind::Short(short::volume, &Kind::Record(VOLUME)), Same::Of("target")),
+        Kind::List(&Kind::Short(short_syntax::volume, &Kind::Record(VOLUME)), Same::Of("target")),
     ),
     a("volumes_from", TEXTS),
     a("working_dir", Kind::Text),
@@ -129,7 +132,8 @@ const SCHEDULE: &[Attribute] = &[
 ];
 
 /// `NAME=ADDRESS` texts; a name may have several.
-pub(super) const HOSTS: Kind = Kind::Short(short::hosts, &Kind::List(&Kind::Text, Same::Text));
+pub(super) const HOSTS: Kind =
+    Kind::Short(short_syntax::hosts, &Kind::List(&Kind::Text, Same::Text));
 
 pub(super) const ULIMITS: Kind = Kind::Map(&Kind::Either(&Kind::Whole, &Kind::Record(ULIMIT)));
 
@@ -218,7 +222,7 @@ const HEALTHCHECK: &[Attribute] = &[
     there("retries", Kind::Whole),
     there("start_interval", Kind::Duration),
     there("start_period", Kind::Duration),
-    a("test", Kind::Short(short::health_test, &Kind::Words)),
+    a("test", Kind::Short(short_syntax::health_test, &Kind::Words)),
     there("timeout", Kind::Duration),
 ];
 

@@ -8,11 +8,11 @@ use shoal_proto::spec::image_name;
 use shoal_proto::v1::{BuildSecret, BuildSpec, Platform, StackService};
 
 use crate::Project;
-use crate::check::{Edges, cycles};
 use crate::diagnostic::{Diagnostic, Log};
-use crate::section::Section;
+use crate::mapping_reader::Section;
 use crate::service::{bytes, extra_hosts, platform, ulimits};
 use crate::tree::Node;
+use crate::validate::{Edges, cycles};
 
 /// What a service's image is built from.
 #[derive(Debug, Clone, PartialEq)]

@@ -3,7 +3,7 @@
 use shoal_proto::net::mtu::{self, MtuError};
 
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 
 /// The MTU that they ask for; 0: none.
 pub(super) fn mtu(network: &mut Section<'_>, has_ipv6: bool, log: &mut Log) -> u32 {

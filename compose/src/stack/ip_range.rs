@@ -4,7 +4,7 @@ use shoal_proto::net::ip_range;
 use shoal_proto::v1::NetworkSpec;
 
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 use crate::tree::Place;
 
 /// As written.

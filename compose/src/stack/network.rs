@@ -11,7 +11,7 @@ use shoal_proto::v1::{AddressPair, NetworkSpec, StackNetwork, StackService};
 use super::{driver_opts, ip_range};
 use crate::Project;
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 use crate::tree::{Key, Node, Place};
 
 /// Those that the stack makes, by their keys.

@@ -6,7 +6,7 @@ use shoal_proto::spec::volume::{self, Kind, VolumeOptionError};
 use shoal_proto::v1::{StackVolume, VolumeOptions};
 
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 use crate::tree::{Key, Node};
 
 /// Each with whether tasks may leave it behind (`x-shoal-movable`), or find it on every node.

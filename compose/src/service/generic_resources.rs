@@ -3,7 +3,7 @@
 use shoal_proto::v1::GenericReservation;
 
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
+use crate::mapping_reader::{Section, whole};
 
 const SPEC: &str = "discrete_resource_spec";
 

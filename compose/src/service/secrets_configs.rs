@@ -3,7 +3,7 @@
 use shoal_proto::v1::{PayloadKind, PayloadReference};
 
 use crate::diagnostic::Log;
-use crate::section::{Section, whole};
+use crate::mapping_reader::{Section, whole};
 use crate::stack::Names;
 
 pub(super) fn read(

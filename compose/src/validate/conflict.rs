@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Checker;
 use crate::diagnostic::Log;
-use crate::short::address;
+use crate::short_syntax::address;
 use crate::tree::{Node, Value};
 
 pub(super) fn image(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {

@@ -4,7 +4,7 @@ use shoal_proto::spec::colocation::OF_SERVICE;
 use shoal_proto::v1::{ContainerSpec, Dependency, DependencyCondition};
 
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 use crate::stack::Names;
 
 pub(super) fn read(names: &Names<'_>, service: &mut Section<'_>, log: &mut Log) -> Vec<Dependency> {

@@ -3,7 +3,7 @@
 mod conflict;
 mod cycle;
 mod reference;
-mod resource;
+mod top_level;
 
 use shoal_proto::text::suggest::{any_of, nearest};
 
@@ -77,7 +77,7 @@ pub(crate) fn check(project: &Node, inactive: &Map, log: &mut Log) {
         let at = format!("services.{}", key.name);
         RULES.iter().for_each(|rule| rule(&checker, &at, service, log));
     }
-    resource::check(&checker, log);
+    top_level::check(&checker, log);
     cycle::check(&checker, log);
 }
 

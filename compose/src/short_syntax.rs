@@ -1,17 +1,17 @@
 //! Short forms: each function here makes the long form of one, so that everything after it knows one
 //! form alone. What is in the long form already stays as it is.
 
-mod host;
+mod extra_hosts;
 mod port;
-mod resource;
+mod top_level;
 mod volume;
 
-use crate::read::Reader;
+use crate::normalize::Reader;
 use crate::tree::{Key, Map, Node, Value};
 
-pub(crate) use host::hosts;
+pub(crate) use extra_hosts::hosts;
 pub(crate) use port::{address, port_key, ports, protocol, range};
-pub(crate) use resource::{external, volume_resource};
+pub(crate) use top_level::{external, volume_resource};
 pub(crate) use volume::volume;
 
 /// Makes the long form in place. Where that can't be done, nothing is left and the log says why.

@@ -8,7 +8,7 @@ use shoal_proto::v1::{PayloadKind, PayloadSpec, StackPayload, StackService};
 use crate::Project;
 use crate::diagnostic::{Diagnostic, Log};
 use crate::load::Environment;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 use crate::tree::{Key, Node, weight_of};
 
 /// A file with the data of a secret or config. Who has files reads it.

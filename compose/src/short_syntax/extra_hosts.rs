@@ -1,6 +1,6 @@
 //! `extra_hosts:`, in all its forms.
 
-use crate::read::Reader;
+use crate::normalize::Reader;
 use crate::tree::{Node, Value};
 
 /// `NAME=ADDRESS` for each address: from `NAME:ADDRESS`, `NAME=ONE,OTHER`, and mappings.

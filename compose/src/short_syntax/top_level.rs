@@ -1,6 +1,6 @@
 //! What stands beside the services.
 
-use crate::read::Reader;
+use crate::normalize::Reader;
 use crate::tree::{Key, Node, Value};
 
 /// `external: {name: NAME}`, as in old files, is `external: true` and `name: NAME`.

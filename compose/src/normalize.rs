@@ -6,10 +6,10 @@ use shoal_proto::text::suggest::{any_of, nearest, slips};
 use shoal_proto::units::duration;
 
 use crate::diagnostic::Log;
+use crate::shellwords::{self, Line};
 use crate::spec::{self, Attribute, EXTENSIONS, Kind};
 use crate::tree::{Map, Node, Place, Tag, Value};
-use crate::words::{self, Line};
-use crate::{go, merge, number, path};
+use crate::{go_format, merge, number, path};
 
 /// Reads the nodes of one file.
 pub(crate) struct Reader<'a> {
@@ -209,7 +209,7 @@ impl Reader<'_> {
             },
             Kind::Bytes => bytes(&text).map(|bytes| Value::Text(bytes.to_string())),
             Kind::Duration => match duration::parse(&text) {
-                Ok(duration) => Ok(Value::Text(go::duration(duration))),
+                Ok(duration) => Ok(Value::Text(go_format::duration(duration))),
                 Err(error) => Err(error.to_string()),
             },
             Kind::Mode => self.mode(place, &text, is_number).map(Value::Text),
@@ -232,7 +232,7 @@ impl Reader<'_> {
     }
 
     fn words(&mut self, place: Place, text: &str) -> Result<Value, String> {
-        let Line { words, rest } = words::split(text)?;
+        let Line { words, rest } = shellwords::split(text)?;
         if !rest.is_empty() {
             let rule = "is left out, as in Compose: no shell reads the line";
             let want = r#"for one write ["sh", "-c", "LINE"], for an argument put it in quotes"#;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use crate::read::Reader;
+use crate::normalize::Reader;
 use crate::tree::{Node, Value};
 
 /// A short form may stand for several ports.

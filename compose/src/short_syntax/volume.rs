@@ -1,7 +1,7 @@
 //! `[SOURCE:]TARGET[:OPTIONS]`, and the paths of the long form.
 
+use crate::normalize::Reader;
 use crate::path;
-use crate::read::Reader;
 use crate::tree::{Map, Node, Origin, Place, Value};
 
 /// A mount of a service, with absolute paths.

@@ -6,7 +6,7 @@ use shoal_proto::v1::{ContainerSpec, LogDriver};
 
 use super::{device, namespace};
 use crate::diagnostic::Log;
-use crate::section::Section;
+use crate::mapping_reader::Section;
 use crate::stack::Names;
 use crate::tree::weight_of;
 
