@@ -14,12 +14,12 @@ use std::time::Duration;
 use prost::Message as _;
 use shoal_core::container::{self, PlaceError, Placement};
 use shoal_core::context::Context;
-use shoal_core::holders::Holders;
-use shoal_core::liveness::{Liveness, Turn};
+use shoal_core::dispatch::liveness::{Liveness, Turn};
+use shoal_core::dispatch::rate_limit::of_log;
+use shoal_core::dispatch::status_validation::{self, ObservedError};
+use shoal_core::image::locations::Holders;
 use shoal_core::lookup::LookupError;
 use shoal_core::node::{self, Arrival};
-use shoal_core::observed::{self, ObservedError};
-use shoal_core::rate::of_log;
 use shoal_core::settings::Settings;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
@@ -52,7 +52,7 @@ const CHECK: Duration = Duration::from_millis(100);
 /// A session that has begun says whose it is within this.
 const HELLO: Duration = Duration::from_secs(5);
 
-/// What calls cost their node ([`shoal_core::rate`]). Agents make some each time that a container starts or a layer is
+/// What calls cost their node ([`shoal_core::dispatch::rate_limit`]). Agents make some each time that a container starts or a layer is
 /// pulled.
 const QUESTION: Duration = Duration::from_millis(1);
 /// One that the log keeps.
@@ -333,9 +333,9 @@ impl Dispatcher {
             description: hello.description.unwrap_or_default(),
             trouble: hello.trouble,
         };
-        observed::check_name("the name", &arrival.name)
-            .and_then(|()| observed::check_name("the address", &arrival.address))
-            .and_then(|()| observed::check_description(&arrival.description))
+        status_validation::check_name("the name", &arrival.name)
+            .and_then(|()| status_validation::check_name("the address", &arrival.address))
+            .and_then(|()| status_validation::check_description(&arrival.description))
             .map_err(not_kept)?;
         self.change(|store, context, changes| {
             let Some(old) = store.node(id) else { return Err(missing(store, id)) };

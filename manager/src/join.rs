@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use shoal_core::dispatch::status_validation;
 use shoal_core::node::{check_room, meet, raft_id};
-use shoal_core::observed;
 use shoal_core::settings::Settings;
 use shoal_core::store::{Node, Store};
 use shoal_proto::api::time::system_time;
@@ -31,7 +31,7 @@ use crate::transaction;
 pub(crate) const MAX_REQUEST: usize = 8 << 10;
 /// On a request that another manager has passed on.
 const PASSED_ON: &str = "shoal-passed-on";
-/// What a certificate costs whoever asks for it ([`shoal_core::rate`]): a hundred at once, then 20 a second.
+/// What a certificate costs whoever asks for it ([`shoal_core::dispatch::rate_limit`]): a hundred at once, then 20 a second.
 const CERTIFICATE: Duration = Duration::from_millis(50);
 /// The same for the root, which a host asks for before it joins.
 const ROOT: Duration = Duration::from_millis(5);
@@ -120,7 +120,7 @@ impl NodeCa {
         transaction::commit(&self.raft, store, |store, context, changes| {
             let role = role_in(store)?;
             check_name(store, name)?;
-            observed::check_name("the address", address)
+            status_validation::check_name("the address", address)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let id = NodeId::from_random(context.bits());
             let mut spec = NodeSpec { name: name.clone(), ..NodeSpec::default() };

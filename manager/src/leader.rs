@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use shoal_core::context::Context;
 use shoal_core::control::Control;
-use shoal_core::managers;
+use shoal_core::raft_membership;
 use shoal_core::store::Store;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
@@ -87,7 +87,7 @@ pub(crate) async fn hand_over(raft: &Raft) {
     }
     let own = raft.status().id;
     let Ok(caught_up) = raft.caught_up().await else { return };
-    let wanted = managers::wanted(&raft.store());
+    let wanted = raft_membership::wanted(&raft.store());
     let voters = raft.members().voters;
     let fit = |id: &&u64| **id != own && caught_up.contains(id) && wanted.contains(id);
     let Some(heir) = voters.iter().find(fit) else { return };

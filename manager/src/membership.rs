@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shoal_core::managers::{self, Group, Step};
 use shoal_core::node;
+use shoal_core::raft_membership::{self, Group, Step};
 use shoal_core::store::Object;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -39,7 +39,7 @@ pub(crate) async fn run(raft: &Raft) {
 
 /// Takes the next step, if there is one; returns when to look again at the latest.
 async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
-    let wanted = managers::wanted(&raft.store());
+    let wanted = raft_membership::wanted(&raft.store());
     let members = raft.members();
     let strangers = wanted.iter().any(|id| !members.voters.contains(id));
     let leaving = members.voters.iter().chain(&members.learners).any(|id| !wanted.contains(id));
@@ -60,7 +60,7 @@ async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
         caught_up,
         leader: raft.status().id,
     };
-    let change = match managers::next_step(&group, &wanted) {
+    let change = match raft_membership::next_step(&group, &wanted) {
         None => return Ok(PAUSE),
         Some(Step::Learner(id)) => MemberChange::Learner(id),
         Some(Step::Voter(id)) => MemberChange::Voter(id),

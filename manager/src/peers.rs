@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use shoal_core::observed;
+use shoal_core::dispatch::status_validation;
 use shoal_proto::NodeId;
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
@@ -111,7 +111,7 @@ impl Peers {
             Some(node) => node.id != caller,
             None => store.node(caller).is_some(),
         };
-        if is_other || observed::check_name("the address", address).is_err() {
+        if is_other || status_validation::check_name("the address", address).is_err() {
             return tracing::warn!(node.id = %caller, raft.peer = raft_id, "not where that manager is");
         }
         let mut callers = lock(&self.shared.callers);

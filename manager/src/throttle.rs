@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use shoal_core::rate::Limiter;
+use shoal_core::dispatch::rate_limit::Limiter;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -30,7 +30,7 @@ impl<K: Ord> Throttle<K> {
         limiter.admit(who, cost, Duration::MAX, self.origin.elapsed()).unwrap_or_default()
     }
 
-    /// Returns when the asker may have something that costs so much ([`shoal_core::rate`]): mostly at once.
+    /// Returns when the asker may have something that costs so much ([`shoal_core::dispatch::rate_limit`]): mostly at once.
     pub(crate) async fn admit(&self, who: K, cost: Duration) -> Result<(), Status> {
         let wait = {
             let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use rustls::pki_types::CertificateDer;
-use shoal_core::rate::Limiter;
+use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_manager::ca::{NodeCertificate, peer_identity};
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
@@ -35,7 +35,7 @@ const STRANGERS_STAY: Duration = Duration::from_secs(30);
 const STRANGERS_BYTES: usize = 32 << 10;
 /// He needs one.
 const STRANGERS_CALLS: usize = 2;
-/// What a connection costs his host ([`shoal_core::rate`]), and one that he has made more calls by.
+/// What a connection costs his host ([`shoal_core::dispatch::rate_limit`]), and one that he has made more calls by.
 const A_STRANGER: Duration = Duration::from_millis(10);
 const TOO_MANY_CALLS: Duration = Duration::from_secs(1);
 /// Those that come with that, and what each beyond them costs.

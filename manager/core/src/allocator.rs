@@ -5,9 +5,9 @@
 //! ([`shoal_proto::net::dual_stack`]).
 
 mod address;
+mod host_routes;
 mod pool;
 mod port;
-mod routed;
 mod subnet;
 mod subnet6;
 

@@ -7,8 +7,8 @@ use shoal_proto::{ContainerId, NodeId};
 
 use crate::allocator;
 use crate::context::Context;
+use crate::dispatch::status_validation::LONGEST_NAME;
 use crate::lookup::{self, LookupError};
-use crate::observed::LONGEST_NAME;
 use crate::store::{Attachment, Changes, Container, Meta, Object, Store};
 
 /// Where a node wants one of its containers to be.

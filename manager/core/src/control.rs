@@ -2,7 +2,7 @@
 //! before it decided, and all that they decide commits as one change set.
 
 mod conflict;
-mod followers;
+mod dependents;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -15,7 +15,7 @@ use crate::orchestrator::{self, Memory};
 use crate::payload;
 use crate::scheduler::Scheduler;
 use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store};
-use followers::Followers;
+use dependents::Followers;
 
 /// Objects that one pass changes before further tasks wait for the next: a raft entry has an end, and
 /// agents shall not wait for the last task of thousands to be placed.

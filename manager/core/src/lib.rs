@@ -5,32 +5,24 @@
 //! in the store ([`control`] runs them one after the other over a view that each one updates).
 
 pub mod allocator;
-pub mod assignment;
-pub mod catalog;
-mod companion;
+mod colocation;
 pub mod container;
 pub mod context;
 pub mod control;
+pub mod cron_schedule;
 pub mod deploy;
-pub mod holders;
-pub mod liveness;
-pub mod login;
+pub mod dispatch;
+pub mod image;
 pub mod lookup;
-pub mod managers;
 mod name;
 pub mod network;
 pub mod node;
-pub mod observed;
 pub mod orchestrator;
 pub mod payload;
 pub mod placement;
-pub mod rate;
-pub mod registry;
-pub mod reports;
+pub mod raft_membership;
 pub mod revision;
-pub mod schedule;
 pub mod scheduler;
-pub mod session;
 pub mod settings;
 pub mod store;
 

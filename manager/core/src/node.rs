@@ -1,6 +1,6 @@
 //! What operators do to nodes: one atomic change each, checked first.
 
-mod presence;
+mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -10,11 +10,11 @@ use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::{NodeAvailability, NodeRole, NodeState, RemovedNode, TaskState};
 
 use crate::context::Context;
-use crate::managers;
+use crate::raft_membership;
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Object, Store, Task};
 
-pub use presence::{Arrival, arrived, lost, note, revived, unsteady_until, with_inventory};
+pub use status::{Arrival, arrived, lost, note, revived, unsteady_until, with_inventory};
 
 /// Why a node can't be changed so.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -68,7 +68,7 @@ pub enum NodeError {
         needed: usize,
     },
     /// More than raft does well with.
-    #[error("there are {} managers already, as many as there may be", managers::MOST)]
+    #[error("there are {} managers already, as many as there may be", raft_membership::MOST)]
     TooMany,
     /// It can't take the part.
     #[error("node {name} is down: start its agent before it is promoted")]
@@ -249,7 +249,7 @@ pub fn let_go(
 /// There are as many as there may be.
 pub fn check_room(store: &Store) -> Result<(), NodeError> {
     let managers = store.nodes().filter(|node| node.spec.role() == NodeRole::Manager);
-    if managers.count() < managers::MOST { Ok(()) } else { Err(NodeError::TooMany) }
+    if managers.count() < raft_membership::MOST { Ok(()) } else { Err(NodeError::TooMany) }
 }
 
 /// Whether most of the managers that are left without one can be reached.

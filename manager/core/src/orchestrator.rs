@@ -4,23 +4,23 @@
 //! Each loop looks at one service and states the changes. All that it goes by is in the store, but for how long
 //! something has been so, which the leader remembers ([`Memory`]).
 
-mod budget;
 mod cron;
 mod dependency;
-mod fence;
-mod files;
+mod fencing;
 mod global;
 mod job;
-mod making;
-mod memory;
+mod leader_state;
+mod long_running;
+mod new_task;
 mod reaper;
 mod rebalance;
 mod removal;
 mod replicated;
 mod restart;
 pub mod rollout;
+mod slot_storage;
 mod slots;
-mod steady;
+mod update_budget;
 mod updater;
 
 use std::collections::BTreeSet;
@@ -29,14 +29,14 @@ use std::time::SystemTime;
 
 use shoal_proto::v1::{NodeState, ServiceCounts, TaskState};
 
-pub use memory::Memory;
+pub use leader_state::Memory;
 pub use rebalance::rebalance;
 pub use removal::reconcile_stack;
 pub(crate) use restart::try_again;
 
 use crate::context::Context;
 use crate::store::{Change, Changes, Object, Service, ServiceMode, Store, Task};
-use fence::Lost;
+use fencing::Lost;
 
 /// Brings one service nearer to its spec. Returns when it must be looked at again even if nothing
 /// changes until then.
@@ -52,7 +52,7 @@ pub fn reconcile_service(
     }
     match service.is_job() {
         true => job::reconcile(store, service, memory, context, changes),
-        false => steady::reconcile(store, service, memory, context, changes),
+        false => long_running::reconcile(store, service, memory, context, changes),
     }
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
     for task in store.service_tasks(service.id) {
         if task.state().is_terminal() {
             // What it has left is to go when another of its slot runs with other files.
-            if files::keeps_files(task)
+            if slot_storage::keeps_files(task)
                 && store.service_tasks(service.id).any(|one| has_other_files(task, one))
             {
                 return false;

@@ -13,9 +13,8 @@ use shoal_proto::v1::{PayloadKind, PayloadReference, PayloadSpec, ServiceSpec};
 use shoal_proto::{PayloadId, StackId};
 
 use crate::context::Context;
-use crate::login;
+use crate::image::{registry, registry_auth};
 use crate::name::{NAME_RULE, is_name};
-use crate::registry;
 use crate::revision;
 use crate::store::{Changes, Key, Meta, Object, Payload, Store};
 
@@ -120,12 +119,12 @@ pub fn check(spec: &PayloadSpec, data: &[u8]) -> Result<(), PayloadError> {
         PayloadKind::Secret => SECRET_MOST,
         PayloadKind::Config => CONFIG_MOST,
         PayloadKind::Files => FILES_MOST,
-        PayloadKind::Login | PayloadKind::ServiceLogin => login::MOST,
+        PayloadKind::Login | PayloadKind::ServiceLogin => registry_auth::MOST,
         PayloadKind::Manifest => registry::MANIFEST_MOST,
         PayloadKind::RegistryUser | PayloadKind::Tag => registry::MOST,
     };
     let is_fine = match kind {
-        PayloadKind::Login => login::is_at(&name, data),
+        PayloadKind::Login => registry_auth::is_at(&name, data),
         PayloadKind::Manifest | PayloadKind::Tag => registry::is_name(kind, &name),
         _ => is_name(&name),
     };

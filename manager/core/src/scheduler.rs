@@ -1,21 +1,21 @@
 //! Gives each task with addresses a node, or the reason why none will do.
 //!
 //! Filters are small and stateless, one rule each ([`filter`]); nodes that pass all are ranked
-//! ([`kind`]): spread evenly over the values that the spec names, or packed. A task that finds no
+//! ([`task_group`]): spread evenly over the values that the spec names, or packed. A task that finds no
 //! room may end others of a lower priority ([`preemption`]). With its node a task gets its part of
 //! that node's generic resources. Decisions commit against the versions that they were made from, of
 //! tasks and of nodes.
 //!
 //! What the nodes have taken on is kept from run to run and follows the committed events.
 
+mod capacity;
+mod colocation;
 mod filter;
-mod generic;
-mod kind;
-mod load;
+mod generic_resources;
+mod node_usage;
 mod preemption;
-mod room;
-mod sharer;
 mod spread;
+mod task_group;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,10 +27,10 @@ use shoal_proto::{NodeId, ServiceId};
 
 use crate::context::{Context, earliest};
 use crate::store::{Changes, Companion, Event, MAKES_ROOM, Object, Store, Task};
-use kind::Kind;
-use load::Loads;
+pub use capacity::{Room, room};
+use node_usage::Loads;
 use preemption::Preemption;
-pub use room::{Room, room};
+use task_group::Kind;
 
 /// The scheduler's memory: what each node has taken on, as of the last event.
 #[derive(Debug, Default)]

@@ -4,18 +4,18 @@
 //! every manager: [`Store::apply`] is a function of the store and the entry alone. It is a
 //! persistent structure: a clone costs a few pointers and stays as it was, so that readers and
 //! control loops work on a view of their own. What must always hold is checked here: versions, no task
-//! state going down, and the rules between objects ([`rules`]). Whoever proposes a change looks first
+//! state going down, and the rules between objects ([`invariants`]). Whoever proposes a change looks first
 //! only to say in better words what stands against it.
 
 mod change;
-mod claim;
 mod convert;
-mod history;
+mod events;
 mod index;
+mod invariants;
 mod kind;
 mod object;
 mod reference;
-mod rules;
+mod unique_keys;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -27,24 +27,24 @@ use shoal_proto::v1::{
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId};
 
 pub use change::{Change, Changes, Conflict, Event, Seen, Stamped};
-pub use claim::Claim;
 pub use convert::ConvertError;
-pub use history::{Origin, removed_image};
+pub use events::{Origin, removed_image};
 pub use kind::{Key, Object, Only};
 pub use object::{
     Attachment, Cluster, Companion, Container, MAKES_ROOM, Meta, Network, Node, Payload,
     Predecessor, Revision, RevisionId, Service, ServiceMode, Slot, Stack, Task, Vip,
 };
+pub use unique_keys::Claim;
 
 pub(crate) use object::container_name;
 
-use claim::Claims;
-use history::History;
+use events::History;
 use index::Indexes;
 use kind::Tables;
 use reference::UsedBy;
+use unique_keys::Claims;
 
-use crate::observed::is_news;
+use crate::dispatch::status_validation::is_news;
 
 /// The objects of the cluster as of one raft index.
 #[derive(Debug, Clone, Default)]

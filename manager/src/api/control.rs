@@ -3,10 +3,11 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use shoal_core::image::registry;
 use shoal_core::orchestrator::counts;
 use shoal_core::placement::Rules;
 use shoal_core::store::Task;
-use shoal_core::{lookup, network, registry};
+use shoal_core::{lookup, network};
 use shoal_proto::v1::control_server::Control;
 use shoal_proto::v1::{
     BackupPart, BackupRequest, CreateNetworkRequest, CreateNetworkResponse, CreatePayloadRequest,

@@ -1,6 +1,7 @@
 //! Services of no stack, and what operators do to single services.
 
-use shoal_core::{deploy, login, lookup};
+use shoal_core::image::registry_auth;
+use shoal_core::{deploy, lookup};
 use shoal_proto::ServiceId;
 use shoal_proto::v1::{
     CreateServiceRequest, CreateServiceResponse, RemoveServiceRequest, RemoveServiceResponse,
@@ -27,7 +28,7 @@ impl Api {
             .change(|store, context, changes| {
                 let made = deploy::create_service(store, spec.clone(), context, changes);
                 let id = made.map_err(not_deployed)?;
-                login::give(store, &spec.name, login.as_ref(), context, changes);
+                registry_auth::give(store, &spec.name, login.as_ref(), context, changes);
                 Ok(id)
             })
             .await?;
@@ -47,7 +48,7 @@ impl Api {
                 let spec = wanted.clone();
                 deploy::update_service(store, service, version, spec, context, changes)
                     .map_err(not_deployed)?;
-                login::give(store, &service.spec.name, login.as_ref(), context, changes);
+                registry_auth::give(store, &service.spec.name, login.as_ref(), context, changes);
                 Ok(service.id)
             })
             .await?;

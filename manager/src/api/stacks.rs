@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use shoal_core::image::registry_auth;
 use shoal_core::store::Store;
-use shoal_core::{deploy, login, lookup};
+use shoal_core::{deploy, lookup};
 use shoal_proto::v1::{
     DeployStackRequest, DeployStackResponse, RemoveStackRequest, RemoveStackResponse,
     RenamedService,
@@ -35,7 +36,7 @@ impl Api {
                         .map_err(|error| with_place(error.place(&spec), not_deployed(error)))?;
                 for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
                     let login = logins.get(&service.name);
-                    login::give(store, &service.name, login, context, changes);
+                    registry_auth::give(store, &service.name, login, context, changes);
                 }
                 Ok(deployed)
             })

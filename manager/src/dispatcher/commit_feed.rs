@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use shoal_core::catalog::{Audience, Catalog};
-use shoal_core::session::{InForce, Session};
+use shoal_core::dispatch::catalog::{Audience, Catalog};
+use shoal_core::dispatch::session::{InForce, Session};
 use shoal_core::store::Store;
 use shoal_proto::NodeId;
 use tokio::sync::broadcast::error::RecvError;

@@ -19,7 +19,7 @@ use crate::turns::{Turns, holding};
 const AT_ONCE: usize = 16;
 /// Of the call that is answered at its end, one for each reader of logs: as many as one connection can have.
 const LOGS: (&str, usize) = ("/PublishLogs", 200);
-/// What a kilobyte costs ([`shoal_core::rate`]), whatever is in it: 5 MB a second, and 50 MB of logs.
+/// What a kilobyte costs ([`shoal_core::dispatch::rate_limit`]), whatever is in it: 5 MB a second, and 50 MB of logs.
 const KILOBYTE: Duration = Duration::from_micros(200);
 const KILOBYTE_OF_LOGS: Duration = Duration::from_micros(20);
 

@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use shoal_core::holders::{self, ContentKey, Needed, Told, Wanted};
-use shoal_core::rate::of_log;
+use shoal_core::dispatch::rate_limit::of_log;
+use shoal_core::image::locations::{self, ContentKey, Needed, Told, Wanted};
 use shoal_core::store::removed_image;
 use shoal_proto::NodeId;
 use shoal_proto::api::time::timestamp;
@@ -58,7 +58,7 @@ impl Dispatcher {
         };
         let (random, now) = (random::bits(), self.now());
         let found = self.holders().seek(node, &wanted, random, now);
-        let source = |found: holders::Source| BlobSource {
+        let source = |found: locations::Source| BlobSource {
             node_id: found.node.to_string(),
             address: found.address,
         };

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use shoal_core::catalog::Audience;
+use shoal_core::dispatch::catalog::Audience;
 use shoal_core::settings::Settings;
 use shoal_core::store::{Event, Node, Object, Store};
 use shoal_proto::NodeId;

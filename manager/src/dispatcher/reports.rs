@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use shoal_core::reports::Reports;
+use shoal_core::dispatch::status_reports::Reports;
 use shoal_core::store::Change;
 use tokio::sync::watch;
 use tokio::time::Instant;

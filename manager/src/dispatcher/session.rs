@@ -4,10 +4,10 @@
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
-use shoal_core::holders::Told;
-use shoal_core::liveness::Turn;
-use shoal_core::rate::Allowance;
-use shoal_core::session::Session;
+use shoal_core::dispatch::liveness::Turn;
+use shoal_core::dispatch::rate_limit::Allowance;
+use shoal_core::dispatch::session::Session;
+use shoal_core::image::locations::Told;
 use shoal_proto::NodeId;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::manager_message::Message;

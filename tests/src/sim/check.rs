@@ -5,11 +5,11 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use prost::Message as _;
-use shoal_core::catalog::Catalog;
-use shoal_core::managers;
+use shoal_core::dispatch::catalog::Catalog;
+use shoal_core::dispatch::session::Session;
 use shoal_core::orchestrator::counts;
 use shoal_core::placement::Rules;
-use shoal_core::session::Session;
+use shoal_core::raft_membership;
 use shoal_core::store::{Event, Key, Network, Node, Object, Slot, Store, Task};
 use shoal_manager::raft::{Commit, Leadership, Members};
 use shoal_proto::ServiceId;
@@ -294,7 +294,7 @@ pub(super) fn common_store(managers: &BTreeMap<HostId, Manager>) -> Option<Store
     let applied = store.version();
     let same = published.iter().all(|one| one.store().version() == applied);
     let leads = published.iter().any(|one| matches!(one.leadership(), Leadership::Leader { .. }));
-    let wanted = managers::wanted(&store);
+    let wanted = raft_membership::wanted(&store);
     let group = Members { voters: wanted.clone(), learners: BTreeSet::new() };
     let whole = published.iter().all(|one| one.members() == group);
     (same && leads && whole && wanted.len() == published.len()).then_some(store)

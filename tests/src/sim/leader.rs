@@ -7,10 +7,10 @@ use std::time::SystemTime;
 
 use shoal_core::context::Context;
 use shoal_core::control::Control;
-use shoal_core::liveness::{Liveness, Turn};
-use shoal_core::managers::{self, Group, Step};
+use shoal_core::dispatch::liveness::{Liveness, Turn};
+use shoal_core::dispatch::status_reports::Reports;
 use shoal_core::node::{self, Arrival};
-use shoal_core::reports::Reports;
+use shoal_core::raft_membership::{self, Group, Step};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Change, Changes, Origin, Store};
 use shoal_manager::raft::{
@@ -333,7 +333,7 @@ impl Running {
         if self.lead.is_none() || self.changing.is_some() || store.cluster().is_none() {
             return false;
         }
-        let wanted = managers::wanted(store);
+        let wanted = raft_membership::wanted(store);
         let members = self.published.members();
         let all_in = wanted.iter().all(|id| members.voters.contains(id));
         if all_in && members.voters.len() == wanted.len() && members.learners.is_empty() {
@@ -348,7 +348,7 @@ impl Running {
             caught_up,
             leader: self.published.status().id,
         };
-        let change = match managers::next_step(&group, &wanted) {
+        let change = match raft_membership::next_step(&group, &wanted) {
             None => return false,
             Some(Step::Learner(id)) => MemberChange::Learner(id),
             Some(Step::Voter(id)) => MemberChange::Voter(id),

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use shoal_core::context::Context;
-use shoal_core::observed;
+use shoal_core::dispatch::status_validation;
 use shoal_core::store::{Change, Changes, Cluster, Meta, Node};
 use shoal_manager::raft::{
     Begin, Command, DataKey, Leadership, Member, Outgoing, Published, RaftConfig,
@@ -222,8 +222,10 @@ impl Manager {
         match message.message {
             Some(agent_message::Message::Hello(hello)) => {
                 let node = node_id(agent);
-                let sound = observed::check_name("the name", &hello.node_name)
-                    .and_then(|()| observed::check_name("the address", &hello.advertise_address));
+                let sound =
+                    status_validation::check_name("the name", &hello.node_name).and_then(|()| {
+                        status_validation::check_name("the address", &hello.advertise_address)
+                    });
                 if store.node(node).is_none() || sound.is_err() {
                     return;
                 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use shoal_core::catalog::{Audience, Catalog};
-use shoal_core::session::{InForce, Session};
+use shoal_core::dispatch::catalog::{Audience, Catalog};
+use shoal_core::dispatch::session::{InForce, Session};
 use shoal_core::settings::Settings;
 use shoal_core::store::Store;
 use shoal_manager::raft::Commit;

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use shoal_core::holders::{self, ContentKey, Holders, Told};
+use shoal_core::image::locations::{self, ContentKey, Holders, Told};
 use shoal_image::{
     Digest, ImageStore, KnownAs, Logins, Part, Peer, PeerError, Peers, Reference, RegistryConfig,
     Removal, Wanted,
@@ -156,7 +156,7 @@ impl Peers for Link {
         avoid: &'a BTreeSet<NodeId>,
     ) -> BoxFuture<'a, Vec<Peer>> {
         let key = |digest: &Digest| ContentKey::of(digest.as_str()).unwrap();
-        let sought = holders::Wanted {
+        let sought = locations::Wanted {
             blob: key(&wanted.blob),
             manifest: wanted.manifest.as_ref().map(key),
             avoid: avoid.clone(),
@@ -168,7 +168,7 @@ impl Peers for Link {
             state.searches.push((wanted.blob.clone(), self.own, !found.is_empty()));
             found
         });
-        let peer = |one: holders::Source| Peer { node: one.node, address: one.address };
+        let peer = |one: locations::Source| Peer { node: one.node, address: one.address };
         let found = found.unwrap_or_default().into_iter().map(peer).collect();
         std::future::ready(found).boxed()
     }

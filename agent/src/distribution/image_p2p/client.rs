@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use shoal_core::holders::ContentKey;
+use shoal_core::image::locations::ContentKey;
 use shoal_image::{Digest, KnownAs, Part, Peer, PeerError, Peers, Removal, Wanted};
 use shoal_manager::ca::Credentials;
 use shoal_proto::NodeId;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_core::holders::ContentKey;
+use shoal_core::image::locations::ContentKey;
 use shoal_image::{Digest, ImageStore, Inventory};
 use shoal_proto::v1::ImageReport;
 

@@ -7,7 +7,7 @@ use axum::body::Body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use http::{HeaderName, Request, Response, StatusCode};
 use serde_json::json;
-use shoal_core::registry::{MANIFEST_MOST, MANIFESTS, MEDIA_TYPE, SUBJECT};
+use shoal_core::image::registry::{MANIFEST_MOST, MANIFESTS, MEDIA_TYPE, SUBJECT};
 use shoal_core::store::Payload;
 use shoal_image::{Digest, Outline};
 use shoal_proto::v1::PayloadKind;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_proto::v1::{NetworkSpec, NodeState};
 
-use super::routed::{self, Routed};
+use super::host_routes::{self, Routed};
 use super::{SHARED, subnet6};
 use crate::store::{Network, Node, Store};
 
@@ -187,7 +187,7 @@ pub(super) fn network_at(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Op
 /// Nodes whose hosts have a route into the range, each with the first of them.
 fn routes(store: &Store, subnet: IpNet) -> impl Iterator<Item = (&Arc<Node>, IpNet)> {
     store.nodes().filter_map(move |node| {
-        let route = routed::routes(node).find(|route| overlaps(route, &subnet));
+        let route = host_routes::routes(node).find(|route| overlaps(route, &subnet));
         route.map(|route| (node, route))
     })
 }

@@ -7,7 +7,7 @@ use ipnet::Ipv6Net;
 use shoal_proto::net::dual_stack;
 use shoal_proto::v1::NetworkSpec;
 
-use super::routed::Routed;
+use super::host_routes::Routed;
 use super::subnet::{in_turn, network_at, overlap};
 use crate::store::Store;
 

@@ -1,6 +1,6 @@
 //! All loops together over simulated agents, until nothing more changes.
 
-mod companion;
+mod colocation;
 mod conflicts;
 mod properties;
 mod spread;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use shoal_proto::ServiceId;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType, PortSpec, ServiceSpec, TaskSpec};
 
-use super::check;
+use super::validate;
 use crate::store::{Service, Store, container_name};
 
 /// Services as they are so far, by the names that they get.
@@ -54,7 +54,7 @@ pub(super) fn successors<'a>(
 fn likeness(old: &Service, new: &ServiceSpec) -> Option<Likeness> {
     let (task, next) = (old.spec.task.as_ref()?, new.task.as_ref()?);
     let (own, other) = (task.container.as_ref()?, next.container.as_ref()?);
-    if !check::is_of_mode(old, new) || repository(&own.image) != repository(&other.image) {
+    if !validate::is_of_mode(old, new) || repository(&own.image) != repository(&other.image) {
         return None;
     }
     let port = |port: &PortSpec| (port.published_port, port.protocol);

@@ -7,9 +7,9 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NetworkId, ServiceId};
 
-use super::claims::check_claims;
-use super::mode::{self, mode_of};
-use super::{DeployError, attached, check, restart};
+use super::conflicts::check_claims;
+use super::network_mode::{self, mode_of};
+use super::{DeployError, attachments, restart, validate};
 use crate::allocator;
 use crate::context::Context;
 use crate::lookup;
@@ -24,12 +24,12 @@ fn resolve_names(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), DeployError> {
-    mode::settle(spec, |name| mode_of(store, name))?;
+    network_mode::settle(spec, |name| mode_of(store, name))?;
     let task = spec.task.get_or_insert_default();
     for attached in &mut task.networks {
         attached.network_id = lookup::network(store, &attached.network_id)?.id.to_string();
     }
-    attached::unite(&mut task.networks);
+    attachments::unite(&mut task.networks);
     let has_mode = |container: &ContainerSpec| !container.network_mode.is_empty();
     if task.networks.is_empty() && !task.container.as_ref().is_some_and(has_mode) {
         let network_id = default_network(store, context, changes).to_string();
@@ -61,7 +61,7 @@ pub fn create_service(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<ServiceId, DeployError> {
-    check::service(&spec, context.now)?;
+    validate::service(&spec, context.now)?;
     if let Some(other) = store.service_by_name(&spec.name) {
         let name = spec.name;
         return Err(match other.removing {
@@ -97,8 +97,8 @@ pub fn update_service(
     if version != 0 && version != service.meta.version {
         return Err(DeployError::Stale { service: name });
     }
-    check::service(&spec, context.now)?;
-    check::unchangeable(service, &spec)?;
+    validate::service(&spec, context.now)?;
+    validate::unchangeable(service, &spec)?;
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
     let mut new = revision::with_spec(store, service, spec, "updated", context);
@@ -161,11 +161,11 @@ pub fn scale_service(
     let mut spec = (*service.spec).clone();
     match spec.mode.as_mut().and_then(|mode| mode.mode.as_mut()) {
         Some(service_mode::Mode::Replicated(mode)) => {
-            check::replicas(&spec.name, replicas)?;
+            validate::replicas(&spec.name, replicas)?;
             mode.replicas = replicas;
         }
         Some(service_mode::Mode::ReplicatedJob(mode)) => {
-            check::completions(&spec.name, replicas)?;
+            validate::completions(&spec.name, replicas)?;
             mode.total_completions = replicas;
         }
         Some(service_mode::Mode::Global(_) | service_mode::Mode::GlobalJob(_)) | None => {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use shoal_proto::v1::{PayloadKind, PortSpec, ServiceSpec, StackSpec};
 use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 
-use super::claims::check_container_name;
-use super::mode::{self, mode_of};
-use super::{DeployError, attached, check, label, rename, restart, volume};
+use super::conflicts::check_container_name;
+use super::network_mode::{self, mode_of};
+use super::{DeployError, attachments, label, rename, restart, validate, volume};
 use crate::allocator::{self, PortClash};
 use crate::context::Context;
 use crate::network;
@@ -48,7 +48,7 @@ pub fn deploy_stack(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Deployed, DeployError> {
-    check::stack(&spec, context.now)?;
+    validate::stack(&spec, context.now)?;
     let spec = label::with_stack(spec);
     let old = store.stack_by_name(&spec.name);
     if old.is_some_and(|old| old.removing) {
@@ -136,7 +136,7 @@ impl StackPass<'_, '_, '_> {
                     return Err(DeployError::Foreign { kind: "network", name: spec.name, stack });
                 }
                 Some(network) => {
-                    check::ranges(self.store, network, &spec)?;
+                    validate::ranges(self.store, network, &spec)?;
                     self.update_network(network, spec);
                     network.id
                 }
@@ -213,7 +213,7 @@ impl StackPass<'_, '_, '_> {
         let mut specs = Vec::with_capacity(self.spec.services.len());
         for declared in &self.spec.services {
             let mut spec = declared.spec.clone().unwrap_or_default();
-            mode::settle(&mut spec, |key| {
+            network_mode::settle(&mut spec, |key| {
                 let network = self.spec.networks.iter().find(|network| network.key == key)?;
                 let name = &network.spec.as_ref()?.name;
                 mode_of(self.store, name).filter(|_| network.external)
@@ -253,7 +253,7 @@ impl StackPass<'_, '_, '_> {
                     deployed.renamed.push((old.spec.name.clone(), name));
                 }
                 Some(old) => {
-                    check::unchangeable(old, &spec)?;
+                    validate::unchangeable(old, &spec)?;
                     let mut new =
                         revision::with_spec(self.store, old, spec, "deployed", self.context);
                     if new.service == **old && !old.is_job() {
@@ -329,7 +329,7 @@ fn resolve(mut spec: ServiceSpec, networks: &BTreeMap<String, NetworkId>) -> Ser
                 attached.network_id = id.to_string();
             }
         }
-        attached::unite(&mut task.networks);
+        attachments::unite(&mut task.networks);
     }
     spec
 }

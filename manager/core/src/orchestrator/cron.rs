@@ -6,8 +6,8 @@ use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::ConcurrencyPolicy;
 
 use crate::context::{Context, earliest};
+use crate::cron_schedule::Schedule;
 use crate::revision;
-use crate::schedule::Schedule;
 use crate::store::{Service, Store};
 
 /// What comes of the schedule now.

@@ -7,8 +7,8 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
 
 use super::slots::{Slots, Wanted};
-use super::{files, stopped};
-use crate::companion::Hosts;
+use super::{slot_storage, stopped};
+use crate::colocation::Hosts;
 use crate::context::Context;
 use crate::placement::Rules;
 use crate::store::{Changes, Node, Service, Slot, Store, Task};
@@ -97,7 +97,7 @@ pub(super) fn put_by(
     let Some(node) = tasks.last().and_then(|task| store.node(task.only_node?)) else {
         return false;
     };
-    if eligible.fits(node, true) || files::holders(tasks).is_empty() {
+    if eligible.fits(node, true) || slot_storage::holders(tasks).is_empty() {
         return false;
     }
     for task in tasks.iter().filter(|task| !task.dormant && task.desired < TaskState::Remove) {

@@ -6,13 +6,14 @@ use std::time::SystemTime;
 
 use shoal_proto::v1::{ConcurrencyPolicy, RestartCondition, RestartPolicy, TaskSpec, TaskState};
 
-use super::fence::Lost;
-use super::files;
-use super::memory::Memory;
+use super::fencing::Lost;
+use super::leader_state::Memory;
 use super::restart::{Decision, brake, decide, hold};
 use super::slots::{Slots, Wanted, by_slot};
-use super::{cron, dependency, global, making, out_of_reach, reaper, spend, stop, take_away};
-use crate::companion;
+use super::{
+    cron, dependency, global, new_task, out_of_reach, reaper, slot_storage, spend, stop, take_away,
+};
+use crate::colocation;
 use crate::context::{Context, earliest};
 use crate::store::{Changes, Service, ServiceMode, Slot, Store, Task};
 
@@ -204,7 +205,7 @@ impl Run<'_> {
                 stop(task, TaskState::Shutdown, reason, context, changes);
             }
             if let Some(done) = tasks.iter().rfind(|task| task.state() == TaskState::Complete) {
-                spend(&files::passed_by(done, tasks, true), context, changes);
+                spend(&slot_storage::passed_by(done, tasks, true), context, changes);
             }
             return;
         }
@@ -243,7 +244,7 @@ impl Run<'_> {
                 continue;
             }
             self.release(task, context, changes);
-            spend(&files::passed_by(task, tasks, true), context, changes);
+            spend(&slot_storage::passed_by(task, tasks, true), context, changes);
         }
         if is_taken {
             self.live += 1;
@@ -254,7 +255,7 @@ impl Run<'_> {
 
     fn waits_for(&self, task: Option<&Task>) -> Option<String> {
         let unmet = self.unmet.map(str::to_owned);
-        unmet.or_else(|| companion::unmet(self.store, &self.spec, task))
+        unmet.or_else(|| colocation::unmet(self.store, &self.spec, task))
     }
 
     fn release(&self, task: &Task, context: &Context<'_>, changes: &mut Changes) {
@@ -306,8 +307,8 @@ impl Run<'_> {
             .copied()
             .collect();
         let spec = (&self.spec, self.service.spec_version);
-        let place = (slot, files::predecessors(&of_run, self.service.spec_version));
-        let mut task = making::task(self.service, spec, place, context);
+        let place = (slot, slot_storage::predecessors(&of_run, self.service.spec_version));
+        let mut task = new_task::task(self.service, spec, place, context);
         task.only_node = node;
         task.failures = failures;
         if let Some(until) = not_before {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::TaskState;
 
-use super::files;
+use super::slot_storage;
 use crate::store::{Changes, Object, Task};
 
 /// Ended tasks kept in each slot, as in Swarm.
@@ -16,7 +16,7 @@ pub(super) fn reap(tasks: &mut Vec<&Arc<Task>>, wanted: bool, changes: &mut Chan
     let ended = tasks.iter().filter(|task| task.state().is_terminal()).count();
     let mut too_many = if wanted { ended.saturating_sub(KEPT_PER_SLOT) } else { 0 };
     // The next of the slot goes on from one of them, however many came to nothing since.
-    let holders = if too_many > 0 { files::holders(tasks) } else { Vec::new() };
+    let holders = if too_many > 0 { slot_storage::holders(tasks) } else { Vec::new() };
     let holds = |task: &Task| holders.iter().any(|holder| holder.id == task.id);
     tasks.retain(|task| {
         let is_ended = task.state().is_terminal();

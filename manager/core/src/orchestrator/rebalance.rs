@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{NodeAvailability, NodeState, PlacementStrategy, TaskState};
 
-use super::memory::Memory;
+use super::leader_state::Memory;
 use crate::context::Context;
 use crate::node::unsteady_until;
 use crate::placement::{Rules, Subject};

@@ -7,8 +7,8 @@ use std::time::SystemTime;
 use shoal_proto::NetworkId;
 use shoal_proto::v1::TaskState;
 
-use super::fence::Lost;
-use super::memory::Memory;
+use super::fencing::Lost;
+use super::leader_state::Memory;
 use super::stop;
 use crate::context::{Context, earliest};
 use crate::revision;

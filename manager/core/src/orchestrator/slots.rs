@@ -6,7 +6,7 @@ use std::sync::Arc;
 use shoal_proto::NodeId;
 use shoal_proto::v1::TaskState;
 
-use crate::companion;
+use crate::colocation;
 use crate::placement::{Broken, Rules};
 use crate::store::{Service, Slot, Store, Task};
 
@@ -94,7 +94,7 @@ impl Fit {
         if store.is_leaving(task) {
             return Some(Leaving::Drained);
         }
-        if let Some(service) = companion::lost(store, task) {
+        if let Some(service) = colocation::lost(store, task) {
             return Some(Leaving::Alone(service.to_owned()));
         }
         if task.moving {

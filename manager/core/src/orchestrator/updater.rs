@@ -17,10 +17,10 @@ use shoal_proto::v1::{
     TaskState, UpdateConfig, UpdateFailureAction, UpdateOrder, UpdateState, UpdateStatus,
 };
 
-use super::budget::Budget;
-use super::memory::Memory;
+use super::leader_state::Memory;
 use super::restart::{Decision, decide, is_done};
 use super::slots::{self, Slots, Wanted};
+use super::update_budget::Budget;
 use crate::allocator;
 use crate::context::{Context, earliest};
 use crate::revision;

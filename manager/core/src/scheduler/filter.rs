@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{NodeAvailability, NodeState};
 
-use super::kind::{HandedOver, Kind};
-use super::load::{Amounts, NodeLoad};
+use super::node_usage::{Amounts, NodeLoad};
+use super::task_group::{HandedOver, Kind};
 use crate::placement::Broken;
 use crate::store::Task;
 

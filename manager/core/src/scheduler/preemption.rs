@@ -11,8 +11,8 @@ use shoal_proto::v1::{GenericReservation, TaskState};
 use shoal_proto::{NodeId, TaskId};
 
 use super::filter;
-use super::kind::Kind;
-use super::load::{Amounts, Loads, NodeLoad};
+use super::node_usage::{Amounts, Loads, NodeLoad};
+use super::task_group::Kind;
 use crate::store::{Store, Task};
 
 /// What was promised in this run of generic resources that are not free yet, by node and kind. All

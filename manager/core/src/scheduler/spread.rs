@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use super::kind::Rank;
-use super::load::{Loads, NodeLoad};
+use super::node_usage::{Loads, NodeLoad};
+use super::task_group::Rank;
 use crate::placement::Subject;
 
 /// Tasks of a service by what the nodes have of each level.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use shoal_proto::v1::{HistoryEntry, NodeDescription, NodeStatus, TaskStatus};
 use shoal_proto::{NodeId, TaskId};
 
-use super::claim::Claim;
 use super::kind::{Key, Object};
 use super::object::{Meta, Service, Task};
+use super::unique_keys::Claim;
 use crate::context::Context;
 
 /// One step of a change set.

@@ -117,7 +117,7 @@ pub struct Service {
     pub update: UpdateStatus,
     /// A job's: where its last run is.
     pub job: JobStatus,
-    /// Its login at its image's registry, where it has one of its own. See [`crate::login`].
+    /// Its login at its image's registry, where it has one of its own. See [`crate::image::registry_auth`].
     pub login: Option<PayloadId>,
 }
 

@@ -1,6 +1,6 @@
 //! What the store must hold, whatever is asked of it.
 
-mod rivals;
+mod concurrent_writes;
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use shoal_proto::NodeId;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::MountType;
 
-use crate::liveness::Instant;
+use crate::dispatch::liveness::Instant;
 use crate::store::Store;
 
 /// Nodes that one is sent to at once.

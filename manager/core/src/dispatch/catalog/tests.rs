@@ -8,7 +8,7 @@ use shoal_proto::v1::{self, NodeState, PayloadKind, PayloadSpec, TaskState};
 use shoal_proto::{ContainerId, NodeId, PayloadId, ServiceId, TaskId};
 
 use super::Catalog;
-use crate::session::Session;
+use crate::dispatch::session::Session;
 use crate::store::{Change, Key, Meta, Object, Payload, Seen, Service, Store, Task};
 use crate::testing::{
     Agent, Cluster, Lcg, at_work, found, lone, network, node, reachable, task_spec_of,

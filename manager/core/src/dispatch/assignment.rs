@@ -8,7 +8,7 @@ use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{self, AssignmentChange, TaskState};
 use shoal_proto::{NodeId, PayloadId, TaskId};
 
-use crate::catalog::{Catalog, Entries, Entry, Topic};
+use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
 use crate::store::{Key, Payload, Store, Task};
 
 /// One node's part of the cluster.

@@ -2,8 +2,8 @@
 
 use shoal_proto::v1::{GenericResource, Resources};
 
-use super::generic::Held;
-use super::load::Amounts;
+use super::generic_resources::Held;
+use super::node_usage::Amounts;
 use crate::store::{Node, Store};
 
 /// A node's resources as reservations have divided them.

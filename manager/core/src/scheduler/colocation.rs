@@ -9,7 +9,7 @@ use shoal_proto::v1::{GenericReservation, TaskSpec};
 use shoal_proto::{NodeId, ServiceId};
 
 use super::filter;
-use super::load::{Amounts, Loads, NodeLoad, sources};
+use super::node_usage::{Amounts, Loads, NodeLoad, sources};
 use crate::placement::Rules;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 

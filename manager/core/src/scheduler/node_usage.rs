@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, ServiceId, Timestamp};
 
-use super::generic::Held;
+use super::generic_resources::Held;
 use crate::store::{Node, Store, Task};
 
 /// So many failures of a service on a node...

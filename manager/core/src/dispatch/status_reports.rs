@@ -11,10 +11,10 @@ use prost::Message;
 use shoal_proto::v1::{Inventory, TaskStatus, TaskStatusUpdate};
 use shoal_proto::{NodeId, TaskId};
 
-use crate::liveness::Instant;
+use crate::dispatch::liveness::Instant;
+use crate::dispatch::rate_limit::{Limiter, of_log};
+use crate::dispatch::status_validation::{self, ObservedError, is_news};
 use crate::node;
-use crate::observed::{self, ObservedError, is_news};
-use crate::rate::{Limiter, of_log};
 use crate::store::{Change, Seen, Store};
 
 /// Changes in one entry of the log, and their bytes, but for the last change: a larger one would hold up what comes
@@ -93,7 +93,7 @@ impl Reports {
         for TaskStatusUpdate { task_id, status } in updates {
             let task = task_id.parse().ok().and_then(|id| store.task(id));
             let Some(task) = task.filter(|task| task.node == Some(node)) else { continue };
-            let said = status.and_then(|status| observed::status(task, status, clock));
+            let said = status.and_then(|status| status_validation::status(task, status, clock));
             let Some(said) = said else { continue };
             let own = self.tasks.waiting.entry(node).or_default();
             if own.get(&task.id).is_none_or(|known| is_news(known, &said)) {

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::v1::TaskState;
 use shoal_proto::{ServiceId, TaskId};
 
-use super::fence::{Fences, Lost};
+use super::fencing::{Fences, Lost};
 use crate::store::{Slot, Store, Task};
 
 /// The leader's memory.

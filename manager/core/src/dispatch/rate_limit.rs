@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::liveness::Instant;
+use crate::dispatch::liveness::Instant;
 
 /// What can be had at once by one that has been quiet.
 const BURST: Duration = Duration::from_secs(5);

@@ -11,18 +11,19 @@ use std::time::SystemTime;
 
 use shoal_proto::v1::{TaskSpec, TaskState};
 
-use super::budget::Budget;
-use super::fence::{self, Lost};
-use super::memory::Memory;
+use super::fencing::{self, Lost};
+use super::leader_state::Memory;
 use super::restart::{Decision, brake, decide, hold, is_done};
 use super::slots::{self, Fit, Leaving, by_slot};
+use super::update_budget::Budget;
 use super::updater::{self, Plan};
-use super::{dependency, files, global, making, out_of_reach, reaper, replicated};
-use super::{spend, stop, take_away};
-use crate::allocator;
-use crate::companion;
+use super::{
+    dependency, global, new_task, out_of_reach, reaper, replicated, slot_storage, spend, stop,
+    take_away,
+};
 use crate::context::{Context, earliest};
 use crate::store::{Attachment, Changes, Predecessor, Service, ServiceMode, Slot, Store, Task};
+use crate::{allocator, colocation};
 
 pub(super) fn reconcile(
     store: &Store,
@@ -66,7 +67,7 @@ pub(super) fn reconcile(
     let Plan { mut budget, start_first, is_proven, is_updated, mut wake_at } = plan?;
     wake_at = earliest(wake_at, fences_fall);
     for tasks in resting.iter().filter_map(|slot| slots.get(slot)).filter(|_| is_updated) {
-        spend(&files::passed_by_last(tasks, service.spec_version), context, changes);
+        spend(&slot_storage::passed_by_last(tasks, service.spec_version), context, changes);
     }
     let unmet = dependency::unmet(store, service);
     let spec = service.task_spec();
@@ -241,7 +242,7 @@ impl SlotPass<'_> {
             TaskState::Ready => true,
             state => state < TaskState::Ready && !self.live().any(|task| task.id != current.id),
         };
-        let wanted = || files::wanted_by(self.tasks, current.spec_version);
+        let wanted = || slot_storage::wanted_by(self.tasks, current.spec_version);
         // One that is told to run does so meanwhile, and its node gives it the volumes that are there.
         let is_lacking = |holder: &&Arc<Task>| {
             let has_them = current.desired == TaskState::Running && holder.node == current.node;
@@ -260,7 +261,7 @@ impl SlotPass<'_> {
     }
 
     fn predecessors(&self, spec_version: u64) -> Vec<Predecessor> {
-        let mut all = files::predecessors(self.tasks, spec_version);
+        let mut all = slot_storage::predecessors(self.tasks, spec_version);
         for older in all.iter_mut().filter(|one| !one.same_spec) {
             let is_live = self.live().any(|one| one.id == older.task);
             older.beside =
@@ -358,7 +359,7 @@ impl SlotPass<'_> {
                 stop(other, TaskState::Shutdown, reason, context, changes);
             }
         }
-        let passed = files::passed_by(current, self.tasks, self.pass.is_updated);
+        let passed = slot_storage::passed_by(current, self.tasks, self.pass.is_updated);
         spend(&passed, context, changes);
         for ended in self.tasks.iter().filter(|task| task.id != current.id) {
             if ended.state().is_terminal() && passed.iter().all(|one| one.id != ended.id) {
@@ -437,7 +438,7 @@ impl SlotPass<'_> {
             return Some(words.to_owned());
         }
         if let Some(words) =
-            own.and_then(|own| companion::unmet(self.pass.store, &own.spec, Some(own)))
+            own.and_then(|own| colocation::unmet(self.pass.store, &own.spec, Some(own)))
         {
             return Some(words);
         }
@@ -449,7 +450,7 @@ impl SlotPass<'_> {
             .into_iter()
             .find(|other| !self.is_over(other) && !self.may_overlap(other) && !waits(other));
         blocker.map(|other| match self.lost(other) {
-            Lost::Until(_) => fence::words(self.pass.store, other),
+            Lost::Until(_) => fencing::words(self.pass.store, other),
             Lost::No | Lost::Gone => {
                 format!("waits for {}.{} to make room", other.service_name, other.slot)
             }
@@ -494,14 +495,14 @@ impl SlotPass<'_> {
             stop(last, TaskState::Shutdown, String::new, context, changes);
         }
         let place = (self.slot, self.predecessors(spec_version));
-        let mut task = making::task(self.pass.service, (spec, spec_version), place, context);
+        let mut task = new_task::task(self.pass.service, (spec, spec_version), place, context);
         task.only_node = self.node;
         task.failures = failures;
         if let Some(until) = not_before {
             hold(&mut task, self.tasks.last().map(|last| &***last), until);
         }
         let words = self.blocked(None, spec_version);
-        if let Some(words) = words.or_else(|| companion::unmet(self.pass.store, spec, None)) {
+        if let Some(words) = words.or_else(|| colocation::unmet(self.pass.store, spec, None)) {
             task.desired = TaskState::Ready;
             task.waiting_for = words;
         }

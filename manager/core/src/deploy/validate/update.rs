@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 };
 
 use super::{SpecError, broken};
-use crate::schedule::Schedule;
+use crate::cron_schedule::Schedule;
 
 /// Of what one task is waited for.
 const DAY: Duration = Duration::from_secs(86_400);

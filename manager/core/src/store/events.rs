@@ -19,7 +19,7 @@ use super::change::Event;
 use super::kind::Object;
 use super::object::{Network, Node, Payload, Service, Stack, Task};
 use super::{ServiceMode, Store};
-use crate::observed::cut;
+use crate::dispatch::status_validation::cut;
 use crate::payload;
 
 /// What nobody has asked for is kept for so long.

@@ -6,7 +6,7 @@ use shoal_proto::v1::{NodeState, TaskState};
 use shoal_proto::{NodeId, TaskId};
 
 use super::{InForce, PATIENCE, Session};
-use crate::catalog::{Audience, Catalog};
+use crate::dispatch::catalog::{Audience, Catalog};
 use crate::store::Task;
 use crate::testing::{Agent, Cluster, at_work, found, network, node, reachable};
 

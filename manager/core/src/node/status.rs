@@ -1,5 +1,5 @@
 //! What the store says of whether a node is there. Only changes between ready and down are written;
-//! the heartbeats in between are the leader's own affair ([`crate::liveness`]).
+//! the heartbeats in between are the leader's own affair ([`crate::dispatch::liveness`]).
 
 use std::time::{Duration, SystemTime};
 
@@ -8,7 +8,9 @@ use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{Inventory, NodeDescription, NodeState, TakenPort};
 
 use crate::context::Context;
-use crate::observed::{LONGEST_NAME, LONGEST_TEXT, ObservedError, check_description, cut};
+use crate::dispatch::status_validation::{
+    LONGEST_NAME, LONGEST_TEXT, ObservedError, check_description, cut,
+};
 use crate::store::{Changes, Node, Seen, Store};
 
 /// A node that was lost and stays for this long is as good as any.

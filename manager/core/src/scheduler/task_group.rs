@@ -9,11 +9,10 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, ServiceId};
 
+use super::colocation::{self, Sharer};
 use super::filter::{self, Refusal};
-use super::load::{Amounts, Loads, NodeLoad, has_own_volumes, volumes};
-use super::sharer::{self, Sharer};
+use super::node_usage::{Amounts, Loads, NodeLoad, has_own_volumes, volumes};
 use super::spread::{self, Groups, Tree};
-use crate::companion;
 use crate::node::unsteady_until;
 use crate::placement::{Rules, Subject};
 use crate::store::{Node, Slot, Store, Task};
@@ -112,7 +111,7 @@ impl Kind {
             volumes: placed_volumes(store, task, loads),
             has_own_volumes: has_own_volumes(&task.spec),
             companions: companions(store, task),
-            sharers: sharer::of(store, task.service, loads),
+            sharers: colocation::of(store, task.service, loads),
             near: near.collect(),
             packs: placement.strategy() == PlacementStrategy::Pack,
             groups: Groups::of(levels, loads, |load| staying(load, task.service, &going)),
@@ -275,7 +274,7 @@ impl Kind {
         let fails = load.fails((self.service, self.spec_version), now);
         let unmet = self.near.iter().filter(|near| near.preferred && !near.is_met(load, 0));
         let is_tight =
-            !self.sharers.is_empty() && !sharer::have_room(&self.sharers, &self.spec, load);
+            !self.sharers.is_empty() && !colocation::have_room(&self.sharers, &self.spec, load);
         let unmet = unmet.count()
             + self.sharers.iter().filter(|one| !one.fits(load)).count()
             + usize::from(is_tight);
@@ -426,7 +425,7 @@ fn placed_volumes(store: &Store, task: &Task, loads: &Loads) -> Vec<PlacedVolume
 
 /// The tasks that it shares namespaces or volumes with.
 fn companions(store: &Store, task: &Task) -> Vec<(String, Option<Arc<Task>>)> {
-    let of = companion::of(store, task).into_iter();
+    let of = crate::colocation::of(store, task).into_iter();
     of.map(|(service, other)| (service.to_owned(), other.cloned())).collect()
 }
 

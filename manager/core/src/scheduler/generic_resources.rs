@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::GenericResource;
 
-use super::load::count_down;
+use super::node_usage::count_down;
 
 /// All that is held of one node, by kind.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use shoal_proto::NodeId;
 
-use crate::catalog::Audience;
+use crate::dispatch::catalog::Audience;
 
 /// What each node that has a session has been told, and has acknowledged.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use shoal_proto::v1::{PayloadKind, PayloadSpec, PortSpec, PublishMode, TaskState
 use shoal_proto::{NodeId, PayloadId, TaskId};
 
 use super::Assignments;
-use crate::catalog::Catalog;
+use crate::dispatch::catalog::Catalog;
 use crate::store::{Meta, Payload, Service, Task};
 use crate::testing::{
     Agent, Cluster, at_work, lone, network, placed, port, reachable, service, spec_of, task,

@@ -4,7 +4,7 @@
 use shoal_proto::spec::colocation::OF_SERVICE;
 use shoal_proto::v1::ServiceSpec;
 
-use super::check::{SpecError, broken};
+use super::validate::{SpecError, broken};
 use crate::store::Store;
 
 /// What there is beside networks.

@@ -3,7 +3,7 @@
 //!
 //! Who drives it says when something may be new ([`Catalog::observe`]) and carries the messages.
 
-mod in_force;
+mod acked_versions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use std::time::Duration;
 use shoal_proto::v1;
 use shoal_proto::{NodeId, TaskId};
 
-use crate::assignment::Assignments;
-use crate::catalog::Catalog;
-use crate::liveness::Instant;
+use crate::dispatch::assignment::Assignments;
+use crate::dispatch::catalog::Catalog;
+use crate::dispatch::liveness::Instant;
 use crate::store::Store;
 
-pub use in_force::InForce;
+pub use acked_versions::InForce;
 
 /// A node that does not answer holds nobody up for longer.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::change::{Conflict, Event};
 use super::kind::{Key, Object};
-use super::{Store, claim, reference};
+use super::{Store, reference, unique_keys};
 
 impl Store {
     /// What refers to the object of that key; of a network also what has an address of it.
@@ -27,7 +27,7 @@ impl Store {
     /// Notes what an object of a snapshot claims and refers to.
     pub(super) fn note(&mut self, object: &Object) {
         let key = object.key();
-        claim::of(object).into_iter().for_each(|claim| self.claims.insert(claim, key));
+        unique_keys::of(object).into_iter().for_each(|claim| self.claims.insert(claim, key));
         reference::of(object).into_iter().for_each(|used| self.used_by.insert(used, key));
     }
 
@@ -72,8 +72,8 @@ impl Store {
     }
 }
 
-fn claims_of(object: Option<&Object>) -> Vec<claim::Claim> {
-    object.map(claim::of).unwrap_or_default()
+fn claims_of(object: Option<&Object>) -> Vec<unique_keys::Claim> {
+    object.map(unique_keys::of).unwrap_or_default()
 }
 
 fn references_of(object: Option<&Object>) -> Vec<Key> {

@@ -1,0 +1,12 @@
+//! The logic behind agent sessions: assignments, the service catalog, heartbeats and status
+//! reports.
+//!
+//! Works on the `store` and performs no I/O. The manager's dispatcher drives it.
+
+pub mod assignment;
+pub mod catalog;
+pub mod liveness;
+pub mod rate_limit;
+pub mod session;
+pub mod status_reports;
+pub mod status_validation;

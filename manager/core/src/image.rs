@@ -1,0 +1,7 @@
+//! Cluster-wide image state: which nodes hold which images, registry credentials and registry tags.
+//!
+//! May depend on `store` and `payload`.
+
+pub mod locations;
+pub mod registry;
+pub mod registry_auth;
