@@ -74,7 +74,7 @@ fn by_runtime(runtime: &Runtime, image: &Path, layer: &Path) -> f64 {
         },
         user: String::new(),
         additional_groups: Vec::new(),
-        capabilities: shoal_runtime::capability::set(&[], &[]).unwrap(),
+        capabilities: shoal_runtime::security::capability::set(&[], &[]).unwrap(),
         seccomp: shoal_runtime::Seccomp::Default,
         init: false,
         streams: shoal_runtime::Streams::default(),

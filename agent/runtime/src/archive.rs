@@ -3,12 +3,12 @@
 //! it, and it opens no path but beneath that root and without magic links: with the host's processes in
 //! view (`--pid host`, the host's /proc) /proc/PID/root would be a way out.
 
-mod copies;
+mod active_copies;
 mod error;
 #[cfg(test)]
 mod fuzz;
 mod input;
-mod origins;
+mod mount_sources;
 mod pack;
 mod unpack;
 
@@ -29,22 +29,22 @@ use shoal_files::Folder;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-use copies::Copier;
-pub(crate) use copies::Copies;
+use active_copies::Copier;
+pub(crate) use active_copies::Copies;
 pub use error::ArchiveError;
 use input::Input;
-pub use origins::Origins;
+pub use mount_sources::Origins;
 
-use crate::init::covers::hide;
 use crate::init::enter_user_namespace;
+use crate::init::masked_paths::hide;
 use crate::init::mounts::{bind, mount_overlay, mount_root};
-use crate::init::nesting::Nesting;
-use crate::layer::{self, Mounted};
-use crate::plan::{IdRange, Rootfs};
-use crate::root::NotMade;
+use crate::init::nested_mounts::Nesting;
+use crate::init_config::{IdRange, Rootfs};
+use crate::rootfs::path_resolver::View;
+use crate::rootfs::root_dir::NotMade;
+use crate::rootfs::upperdir_lock::{self, Mounted};
 use crate::shim::user_namespace;
-use crate::view::View;
-use crate::{protocol, shim, sys};
+use crate::{shim, shim_protocol, sys};
 
 /// `argv[0]` of such a process.
 const NAME: &str = "shoal-files";
@@ -169,8 +169,10 @@ impl ArchiveProcess {
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
         let copier = copies.add(layer, sys::Process::find(pid)?, claim)?;
         // Not as an argument: those are short, and every login reads them.
-        let work =
-            protocol::frame(protocol::OK, &serde_json::to_vec(&(files, layer, archive, origins))?);
+        let work = shim_protocol::frame(
+            shim_protocol::OK,
+            &serde_json::to_vec(&(files, layer, archive, origins))?,
+        );
         if let Some(input) = &mut child.stdin {
             // Its end tells why it has not listened.
             let _ = input.write_all(&work).await;
@@ -237,7 +239,7 @@ pub(crate) fn run_if_asked() {
 /// What comes first on standard input. Without a buffer: an archive may follow.
 fn read_work() -> io::Result<(Files, PathBuf, Archive, Origins)> {
     let mut input = fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    Ok(serde_json::from_slice(&protocol::read_frame(&mut input)?.1)?)
+    Ok(serde_json::from_slice(&shim_protocol::read_frame(&mut input)?.1)?)
 }
 
 fn run(
@@ -269,7 +271,7 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
     // Whom a container shows the host's processes to may not look into this one.
     sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(words)?;
     // Until this process ends, whatever becomes of the agent.
-    std::mem::forget(layer::share(layer).map_err(words)?);
+    std::mem::forget(upperdir_lock::share(layer).map_err(words)?);
     let mut kept = None;
     let mut user = None;
     match files {

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
 use crate::exit::ExitStatus;
-use crate::protocol::{self, stream};
+use crate::shim_protocol::{self, stream};
 
 /// What comes from a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl ConsoleReader {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
             Err(error) => return Err(error),
         }
-        let mut payload = vec![0; protocol::payload_length(head)?];
+        let mut payload = vec![0; shim_protocol::payload_length(head)?];
         self.0.read_exact(&mut payload).await?;
         match head[0] {
             stream::STDOUT => Ok(Some(ConsoleEvent::Stdout(payload))),
@@ -88,19 +88,21 @@ impl ConsoleWriter {
         match input {
             ConsoleInput::Data(bytes) => {
                 for piece in bytes.chunks(64 << 10) {
-                    self.0.write_all(&protocol::frame(stream::INPUT, piece)).await?;
+                    self.0.write_all(&shim_protocol::frame(stream::INPUT, piece)).await?;
                 }
                 Ok(())
             }
             ConsoleInput::Close => {
-                self.0.write_all(&protocol::frame(stream::CLOSE_INPUT, &[])).await
+                self.0.write_all(&shim_protocol::frame(stream::CLOSE_INPUT, &[])).await
             }
             ConsoleInput::Resize { columns, rows } => {
                 let [a, b] = columns.to_le_bytes();
                 let [c, d] = rows.to_le_bytes();
-                self.0.write_all(&protocol::frame(stream::RESIZE, &[a, b, c, d])).await
+                self.0.write_all(&shim_protocol::frame(stream::RESIZE, &[a, b, c, d])).await
             }
-            ConsoleInput::Detach => self.0.write_all(&protocol::frame(stream::DETACH, &[])).await,
+            ConsoleInput::Detach => {
+                self.0.write_all(&shim_protocol::frame(stream::DETACH, &[])).await
+            }
         }
     }
 }

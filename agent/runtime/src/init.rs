@@ -4,18 +4,18 @@
 //! to start, and execs. Whatever fails is told to the shim over a pipe; the pipe closing on exec
 //! is the good news.
 
-pub(crate) mod covers;
 pub(crate) mod hooks;
-mod image;
+mod idmap;
+mod image_mount;
+pub(crate) mod masked_paths;
 mod mount_options;
 pub(crate) mod mounts;
-pub(crate) mod nesting;
-mod ownership;
+pub(crate) mod nested_mounts;
 pub(crate) mod process;
-mod processes;
 mod propagation;
 pub(crate) mod reaper;
 mod shared_memory;
+mod shared_procfs;
 pub(crate) mod terminal;
 pub(crate) mod user;
 
@@ -28,12 +28,12 @@ use std::path::Path;
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, setns, unshare};
 
-use crate::plan::Plan;
-use crate::root::Root;
+use crate::init_config::Plan;
+use crate::rootfs::root_dir::Root;
 use crate::shim::user_namespace::UserNamespace;
 use crate::shim::{Joined, Settings, mount_lock};
 use crate::sys::{self, Successor};
-use nesting::Nesting;
+use nested_mounts::Nesting;
 use process::{Crossing, ExecFailure, NOT_EXECUTABLE, Prepared};
 use terminal::Terminal;
 
@@ -151,7 +151,7 @@ fn prepare(
         }
         false => None,
     };
-    covers::protect(&root, &nesting, &plan)?;
+    masked_paths::protect(&root, &nesting, &plan)?;
     drop(nesting);
     mounts::switch_root(&root)?;
     hand_over_root(report).map_err(|error| format!("hand the root over: {error}"))?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
-use crate::protocol::{self, Request};
+use crate::shim_protocol::{self, Request};
 use crate::{Runtime, RuntimeError};
 
 /// Time since the host's start, sleep included; nobody can set it.
@@ -24,7 +24,7 @@ impl Runtime {
     pub fn set_lease(&self, id: &str, until: Duration) -> Result<(), RuntimeError> {
         let millis = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
         match self.request(id, Request::Lease, &millis.to_le_bytes())? {
-            (protocol::OK, _) => Ok(()),
+            (shim_protocol::OK, _) => Ok(()),
             (_, message) => Err(RuntimeError::Setup(message)),
         }
     }

@@ -6,52 +6,47 @@
 //! finds again what an agent before this one has started. After a failure at any step nothing of
 //! the container remains.
 
-mod apparmor;
+mod rootfs;
+pub mod security;
+use security::seccomp;
+
 mod archive;
-mod binary;
-pub mod capability;
+mod binfmt;
 mod cgroup;
 mod console;
-mod diff;
-mod emulators;
 mod error;
 mod exec;
 mod exit;
-mod fill;
 mod init;
-mod layer;
+mod init_config;
 mod lease;
 mod log;
-mod owner;
-mod plan;
-mod protocol;
 mod request;
-mod root;
 mod runtime;
-mod seccomp;
+mod sealed_binary;
 mod shim;
-mod spawn;
+mod shim_protocol;
+mod shim_spawner;
 pub mod spec;
 mod sys;
-mod view;
 
 pub use archive::{Archive, ArchiveError, ArchiveProcess, Origins, StoppedFiles};
+pub use binfmt::protect_emulators;
 pub use cgroup::{CgroupMode, DeviceUsage, Usage};
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
-pub use diff::{MOUNT_POINTS, diff, mount_points};
-pub use emulators::protect_emulators;
 pub use error::RuntimeError;
 pub use exec::ExecProcess;
 pub use exit::ExitStatus;
-pub use fill::{Filling, VolumeFiles};
+pub use init_config::{ExecMode, ExecRequest, ExecResult, IdRange, Rootfs};
 pub use lease::uptime;
 pub use log::is_log_read;
 pub use log::reader::{LogEntry, LogQuery, LogReader};
-pub use plan::{ExecMode, ExecRequest, ExecResult, IdRange, Rootfs};
 pub use request::{
     AppArmor, ContainerState, CreateRequest, Created, LogConfig, Namespace, NamespaceFile,
     Namespaces, Seccomp, Streams,
 };
+pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
+pub use rootfs::volume_populate::{Filling, VolumeFiles};
 pub use runtime::{Runtime, RuntimeConfig};
 pub use sys::{load_classifier, refuse_descriptors};
 

@@ -1,8 +1,8 @@
 //! Container logs: JSON lines as Docker's `json-file` driver writes them, in files that rotate.
 
-mod chain;
 pub(crate) mod lines;
 pub(crate) mod reader;
+mod rotated_files;
 pub(crate) mod sink;
 pub(crate) mod time;
 pub(crate) mod writer;

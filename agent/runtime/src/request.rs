@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use oci_spec::runtime::Spec;
 
 use crate::exit::ExitStatus;
-use crate::plan::{IdRange, Rootfs};
+use crate::init_config::{IdRange, Rootfs};
 
 /// A container's log.
 #[derive(Debug, Clone, Default)]

@@ -1,7 +1,7 @@
 //! The agent's handle on all containers of the host's.
 
-mod ask;
 mod create;
+mod shim_client;
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -19,16 +19,17 @@ use crate::archive::{Archive, ArchiveProcess, Copies, Files, Origins, StoppedFil
 use crate::cgroup::{CgroupMode, Cgroups, Group, Usage};
 use crate::error::RuntimeError;
 use crate::exit::ExitStatus;
-use crate::fill::{VolumeFiles, fill};
-use crate::layer;
-use crate::owner::owner;
-use crate::plan::{IdRange, Plan, Rootfs};
-use crate::protocol::{self, Request};
+use crate::init_config::{IdRange, Plan, Rootfs};
 use crate::request::ContainerState;
-use crate::seccomp::Program;
-use crate::spawn::{PATIENCE, Spawner};
-use crate::{apparmor, capability, sys};
-use ask::blocking;
+use crate::rootfs::file_owner::owner;
+use crate::rootfs::upperdir_lock;
+use crate::rootfs::volume_populate::{VolumeFiles, fill};
+use crate::security::seccomp::Program;
+use crate::security::{apparmor, capability};
+use crate::shim_protocol::{self, Request};
+use crate::shim_spawner::{PATIENCE, Spawner};
+use crate::sys;
+use shim_client::blocking;
 
 /// For a shim to take a signal on. What it is asked to kill is killed without it as well.
 const KILL_PATIENCE: Duration = Duration::from_secs(10);
@@ -127,10 +128,10 @@ impl Runtime {
     /// [`RuntimeError::Exec`] when the command can't be executed; the container has ended then.
     pub fn start(&self, id: &str) -> Result<u32, RuntimeError> {
         match self.request(id, Request::Start, &[])? {
-            (protocol::OK, pid) => {
+            (shim_protocol::OK, pid) => {
                 pid.parse().map_err(|_| RuntimeError::Setup(format!("it runs as process {pid}")))
             }
-            (protocol::FAILED, message) => Err(RuntimeError::Setup(message)),
+            (shim_protocol::FAILED, message) => Err(RuntimeError::Setup(message)),
             (code, message) => Err(RuntimeError::Exec { code: code.into(), message }),
         }
     }
@@ -143,7 +144,7 @@ impl Runtime {
         let number = u8::try_from(signal)
             .map_err(|_| RuntimeError::Invalid(format!("{signal} is no signal")))?;
         match self.request(id, Request::Signal, &[number])? {
-            (protocol::OK, _) => Ok(()),
+            (shim_protocol::OK, _) => Ok(()),
             (_, message) => Err(RuntimeError::Setup(message)),
         }
     }
@@ -202,7 +203,7 @@ impl Runtime {
         volumes: &[VolumeFiles],
         remove: fn(&Path) -> io::Result<()>,
     ) -> Result<(), RuntimeError> {
-        self.make_way(layer::of(rootfs))?;
+        self.make_way(upperdir_lock::of(rootfs))?;
         fill(rootfs, volumes, &self.shared.config.run_dir, remove).map_err(RuntimeError::Setup)
     }
 
@@ -211,7 +212,7 @@ impl Runtime {
     /// # Errors
     /// Its files know no such user or group.
     pub fn owner(&self, rootfs: &Rootfs, user: &str) -> Result<(u32, u32), RuntimeError> {
-        self.make_way(layer::of(rootfs))?;
+        self.make_way(upperdir_lock::of(rootfs))?;
         owner(rootfs, user, &self.shared.config.run_dir).map_err(RuntimeError::Setup)
     }
 
@@ -220,7 +221,7 @@ impl Runtime {
     /// # Errors
     /// Its layer is not there.
     pub fn end_copies(&self, rootfs: &Rootfs) -> Result<(), RuntimeError> {
-        let layer = layer::of(rootfs);
+        let layer = upperdir_lock::of(rootfs);
         self.shared.copies.end(layer).map_err(RuntimeError::io("find", layer))
     }
 
@@ -243,7 +244,7 @@ impl Runtime {
         origins: &Origins,
     ) -> Result<ArchiveProcess, RuntimeError> {
         let system = |what: &'static str| move |source| RuntimeError::System { what, source };
-        let layer = layer::of(rootfs);
+        let layer = upperdir_lock::of(rootfs);
         let deadline = Instant::now() + PATIENCE;
         let (running, claim) = loop {
             let (this, name) = (self.clone(), id.to_owned());
@@ -251,7 +252,7 @@ impl Runtime {
             if found.is_some() {
                 break (found, None);
             }
-            match layer::claim(layer, Duration::ZERO) {
+            match upperdir_lock::claim(layer, Duration::ZERO) {
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
                 claim => break (None, Some(claim.map_err(RuntimeError::io("lock", layer))?)),
             }
@@ -336,7 +337,7 @@ impl Runtime {
     /// (unix(7), "SO_PEERCRED").
     fn end_shim(&self, id: &str) {
         let end = || {
-            let connection = protocol::connect(&self.dir(id))?;
+            let connection = shim_protocol::connect(&self.dir(id))?;
             let shim = getsockopt(&connection, sockopt::PeerCredentials)?.pid();
             sys::Process::find(shim)?.signal(libc::SIGKILL)
         };
@@ -374,7 +375,7 @@ impl Runtime {
 
     fn ask_state(&self, id: &str) -> Result<ContainerState, RuntimeError> {
         match self.request(id, Request::State, &[])? {
-            (protocol::OK, text) => {
+            (shim_protocol::OK, text) => {
                 let mut fields = text.split(' ').map(|field| field.parse::<u64>().unwrap_or(0));
                 let pid = fields.next().unwrap_or(0) as u32;
                 Ok(match fields.next() {
@@ -399,7 +400,7 @@ impl Runtime {
         if let Some(state) = recorded() {
             return Some(state);
         }
-        match protocol::connect(&self.dir(id)).map_err(|error| error.kind()) {
+        match shim_protocol::connect(&self.dir(id)).map_err(|error| error.kind()) {
             // Nobody listens any more.
             Err(io::ErrorKind::ConnectionRefused) => {}
             // Nobody ever has.
@@ -439,8 +440,8 @@ impl Runtime {
     async fn hear_of_end(&self, id: &str) -> io::Result<String> {
         let dir = self.dir(id);
         let ask = move || {
-            let mut stream = protocol::connect(&dir)?;
-            io::Write::write_all(&mut stream, &protocol::frame(Request::Wait.byte(), &[]))?;
+            let mut stream = shim_protocol::connect(&dir)?;
+            io::Write::write_all(&mut stream, &shim_protocol::frame(Request::Wait.byte(), &[]))?;
             stream.set_nonblocking(true).map(|()| stream)
         };
         // A shim that hangs takes no connection.
@@ -448,7 +449,7 @@ impl Runtime {
         let mut stream = tokio::net::UnixStream::from_std(stream)?;
         let mut head = [0; 5];
         stream.read_exact(&mut head).await?;
-        let mut record = vec![0; protocol::payload_length(head)?];
+        let mut record = vec![0; shim_protocol::payload_length(head)?];
         stream.read_exact(&mut record).await?;
         Ok(String::from_utf8_lossy(&record).into_owned())
     }
@@ -481,10 +482,10 @@ impl Runtime {
     /// The shim ends by itself once its init has. One that does not answer is dead, or killed.
     fn wait_for_shim(&self, id: &str) {
         let ended = || {
-            let mut stream = protocol::connect(&self.dir(id))?;
+            let mut stream = shim_protocol::connect(&self.dir(id))?;
             stream.set_read_timeout(Some(PATIENCE))?;
-            io::Write::write_all(&mut stream, &protocol::frame(Request::Wait.byte(), &[]))?;
-            protocol::read_frame(&mut stream).map(drop)
+            io::Write::write_all(&mut stream, &shim_protocol::frame(Request::Wait.byte(), &[]))?;
+            shim_protocol::read_frame(&mut stream).map(drop)
         };
         // Refused or cut off: it has ended, which is what is waited for.
         if ended().is_err_and(|error| is_late(&error)) {

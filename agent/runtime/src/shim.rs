@@ -6,13 +6,13 @@
 
 mod client;
 mod exec;
-mod joined;
-mod keeper;
+mod exec_status;
+mod lease_watchdog;
 pub(crate) mod mount_lock;
-mod relay;
-mod report;
+mod namespace_fds;
 mod server;
 mod settings;
+mod stdio_relay;
 pub(crate) mod user_namespace;
 
 use std::fs;
@@ -28,16 +28,15 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::pipe2;
 
 use crate::exit::ExitStatus;
-use crate::init;
-use crate::layer::{self, Mounted};
 use crate::log::sink::Sink;
-use crate::protocol;
+use crate::rootfs::upperdir_lock::{self, Mounted};
 use crate::sys::{self, End, Forked, Process, Successor};
-pub(crate) use joined::Joined;
-use keeper::Keeper;
-use relay::{Relay, Streams, Token};
+use crate::{init, shim_protocol};
+use lease_watchdog::Keeper;
+pub(crate) use namespace_fds::Joined;
 use server::Asking;
 pub(crate) use settings::{Settings, StreamSettings};
+use stdio_relay::{Relay, Streams, Token};
 
 /// `argv[0]` of a shim.
 pub(crate) const NAME: &str = "shoal-shim";
@@ -80,21 +79,21 @@ pub(crate) fn run_if_asked() {
     let _ = nix::unistd::setsid();
     sys::set_name(c"shoal-shim");
     // It stands by from here on; the agent may end without ever needing it.
-    let Ok((_, message)) = protocol::read_frame(&mut agent) else { sys::exit_now(0) };
+    let Ok((_, message)) = shim_protocol::read_frame(&mut agent) else { sys::exit_now(0) };
     let Some(settings) = Settings::decode(&message) else { sys::exit_now(2) };
     let Ok(joined) = Joined::receive(&agent) else { sys::exit_now(2) };
     sys::set_command_line(&format!("{NAME} {}", settings.dir.display()));
     let failed = match Shim::create(&settings, joined) {
         Ok((shim, pid)) => {
             // An agent that died meanwhile finds the container when it starts again.
-            let _ = protocol::reply(&mut agent, protocol::OK, &pid.to_le_bytes());
+            let _ = shim_protocol::reply(&mut agent, shim_protocol::OK, &pid.to_le_bytes());
             drop(agent);
             shim.run();
             sys::exit_now(0)
         }
         Err(message) => message,
     };
-    let _ = protocol::reply(&mut agent, protocol::FAILED, failed.as_bytes());
+    let _ = shim_protocol::reply(&mut agent, shim_protocol::FAILED, failed.as_bytes());
     sys::exit_now(1)
 }
 
@@ -139,14 +138,15 @@ impl<'a> Shim<'a> {
         let sink =
             Sink::open(&settings.log, settings.log_size, settings.log_files, &settings.journal)
                 .map_err(|error| format!("open the log {}: {error}", settings.log.display()))?;
-        let layer =
-            layer::claim(&settings.layer, LAYER_PATIENCE).map_err(|error| match error.kind() {
+        let layer = upperdir_lock::claim(&settings.layer, LAYER_PATIENCE).map_err(|error| {
+            match error.kind() {
                 io::ErrorKind::TimedOut => {
                     "its files are being copied; start it again when that has ended".to_owned()
                 }
                 _ => format!("lock {}: {error}", settings.layer.display()),
-            })?;
-        let listener = protocol::listen(&settings.dir).map_err(say("listen"))?;
+            }
+        })?;
+        let listener = shim_protocol::listen(&settings.dir).map_err(say("listen"))?;
         let (words_in, words) = make_pipe()?;
         let (report, report_out) = UnixStream::pair().map_err(say("make a socket"))?;
         let (outcome, outcome_out) = make_pipe()?;
@@ -325,7 +325,7 @@ impl<'a> Shim<'a> {
         let _ = write_atomically(&ExitStatus::path(&self.settings.dir), record.as_bytes());
         self.relay.finish(&exit);
         for mut connection in self.waiting.drain(..) {
-            let _ = protocol::reply(&mut connection, protocol::OK, record.as_bytes());
+            let _ = shim_protocol::reply(&mut connection, shim_protocol::OK, record.as_bytes());
         }
     }
 }

@@ -2,8 +2,8 @@
 
 #![allow(unsafe_code)]
 
-mod libraries;
 mod process;
+mod shared_libraries;
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -14,11 +14,11 @@ use std::path::Path;
 use nix::mount::MsFlags;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 
-pub(crate) use libraries::libraries;
 pub(crate) use process::{
     End, Forked, Process, Successor, clone3, fork, is_of_own_users, namespace_of, owner_of, reap,
     send_signal, wait, wait_among_all,
 };
+pub(crate) use shared_libraries::libraries;
 
 fn check(result: libc::c_long) -> io::Result<libc::c_long> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }

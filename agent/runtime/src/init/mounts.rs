@@ -27,10 +27,10 @@ use shoal_files::MountEntry;
 use shoal_files::traced_path::open_plain;
 
 use super::mount_options::Options;
-use super::nesting::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_image};
-use super::{hooks, image, ownership, processes, propagation, shared_memory};
-use crate::plan::{IdRange, Plan, Rootfs};
-use crate::root::{Root, is_procfs};
+use super::nested_mounts::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_image};
+use super::{hooks, idmap, image_mount, propagation, shared_memory, shared_procfs};
+use crate::init_config::{IdRange, Plan, Rootfs};
+use crate::rootfs::root_dir::{Root, is_procfs};
 use crate::shim::Joined;
 use crate::spec::is_shared_memory;
 use crate::sys::{attach_mount, clone_mount, clone_opened, map_owners, restrict_mount};
@@ -79,7 +79,7 @@ pub(super) fn set_up(
         let is_procfs = entry.typ().as_deref() == Some("proc");
         let tree = match (&joined.shared_memory, &joined.processes, &joined.pids) {
             (Some(mounts), ..) if is_shared_memory(entry) => Some(shared_memory::of(mounts)),
-            (_, Some(mounts), Some(pids)) if is_procfs => Some(processes::of(mounts, pids)),
+            (_, Some(mounts), Some(pids)) if is_procfs => Some(shared_procfs::of(mounts, pids)),
             _ => options.is_bind(entry).then(copy),
         };
         tree.transpose().map_err(|error| say(entry, error))
@@ -90,9 +90,9 @@ pub(super) fn set_up(
         .map_err(|error| format!("make mounts private: {error}"))?;
     let at = dir.join("rootfs");
     for ((number, entry), tree) in entries().enumerate().zip(&mut trees) {
-        if image::is_one(entry) {
+        if image_mount::is_one(entry) {
             let mapped = dir.join(format!("image-{number}"));
-            let image = image::tree(entry, &at, &mapped, user);
+            let image = image_mount::tree(entry, &at, &mapped, user);
             *tree = Some(image.map_err(|error| say(entry, error))?);
         }
     }
@@ -145,8 +145,8 @@ pub(crate) fn mount_root(
 ) -> Result<Root, String> {
     match users {
         Some((ids, user)) => {
-            let mapped = ownership::map_layers(rootfs, mapped, user)?;
-            ownership::make_as(ids)?;
+            let mapped = idmap::map_layers(rootfs, mapped, user)?;
+            idmap::make_as(ids)?;
             mount_overlay(at, &mapped)?;
         }
         None => mount_overlay(at, rootfs)?,

@@ -20,9 +20,9 @@ use shoal_files::truncate::excerpt;
 
 use super::terminal;
 use super::user::{self, Identity};
-use crate::plan::{ExecRequest, Plan};
-use crate::root::{NULL, Procfs, Root, Trusted};
-use crate::seccomp::Program;
+use crate::init_config::{ExecRequest, Plan};
+use crate::rootfs::root_dir::{NULL, Procfs, Root, Trusted};
+use crate::security::seccomp::Program;
 use crate::sys::{self, Forked, Successor};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -160,7 +160,7 @@ pub(crate) fn prepare_exec(
     let mut root = Root::own().map_err(|error| format!("open the root: {error}"))?;
     let is_given = fstat(&root).is_ok_and(|found| Some((found.st_dev, found.st_ino)) == given);
     if let Some(ids) = plan.ids {
-        super::ownership::make_as(ids)?;
+        super::idmap::make_as(ids)?;
         root = root.trusting(if is_given { Trusted::Image } else { Trusted::Nothing });
     }
     let process = plan.spec.process().as_ref().ok_or("the spec names no process")?;

@@ -9,7 +9,7 @@ use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, setns};
 use rustix::fs::OFlags;
 
-use crate::root::Root;
+use crate::rootfs::root_dir::Root;
 use crate::sys;
 
 /// Its /dev/shm, to be mounted here. It is looked for in that container's mount namespace, beneath the

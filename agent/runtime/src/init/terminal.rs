@@ -4,7 +4,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use nix::sys::stat::{fstat, major, minor};
 
-use crate::root::Root;
+use crate::rootfs::root_dir::Root;
 use crate::sys;
 
 /// /dev/pts/ptmx (the kernel's devices.txt).

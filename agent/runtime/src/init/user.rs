@@ -5,7 +5,7 @@ use std::io;
 use oci_spec::runtime::Mount;
 use shoal_files::truncate::excerpt;
 
-use crate::root::Root;
+use crate::rootfs::root_dir::Root;
 
 /// As in Docker. To the kernel -1, which is 4294967295, means "as it is" (setresuid(2), setgroups(2)): root.
 const HIGHEST_ID: u32 = i32::MAX as u32;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
 
-use super::chain::{self, End, LogFile, Next};
+use super::rotated_files::{self, End, LogFile, Next};
 use super::time;
 
 /// In place of lines that were deleted before they were read.
@@ -79,7 +79,7 @@ impl LogReader {
             ahead: VecDeque::new(),
             current: LogFile::oldest(path)?,
             next: None,
-            end: chain::end(path)?,
+            end: rotated_files::end(path)?,
         };
         if let Some(tail) = tail {
             let mut last = VecDeque::new();

@@ -12,14 +12,15 @@ use rustix::thread::CapabilitySet;
 use super::{Runtime, is_plain, parent_file};
 use crate::cgroup::{CgroupMode, Group};
 use crate::error::RuntimeError;
-use crate::layer;
-use crate::plan::Plan;
+use crate::init_config::Plan;
 use crate::request::{
     ContainerState, CreateRequest, Created, Namespace, NamespaceFile, Namespaces, Seccomp,
 };
-use crate::seccomp::{self, Program};
+use crate::rootfs::upperdir_lock;
+use crate::security::apparmor;
+use crate::security::seccomp::{self, Program};
 use crate::shim::{Joined, Settings, StreamSettings};
-use crate::{apparmor, sys};
+use crate::sys;
 
 /// For a container that is just starting, whose processes another is to be among.
 const START_PATIENCE: Duration = Duration::from_secs(5);
@@ -104,7 +105,7 @@ impl Runtime {
             namespaces: own.fold(libc::CLONE_NEWNS as u64, |set, (_, flag)| set | *flag as u64),
             oom_file: group.oom_file().unwrap_or_default(),
             cgroup: group.v2().unwrap_or_default(),
-            layer: layer::of(&request.rootfs).to_owned(),
+            layer: upperdir_lock::of(&request.rootfs).to_owned(),
             tasks: group.tasks_files(),
             ids: request.namespaces.user,
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::SndBufForce;
 
-use crate::protocol::{self, stream};
+use crate::shim_protocol::{self, stream};
 
 /// Output that waits for a client. With more, the container's output is held back until the
 /// client has read on.
@@ -80,7 +80,7 @@ impl Client {
 
     pub(super) fn send(&mut self, kind: u8, payload: &[u8]) {
         if !self.gone {
-            self.queue.extend(protocol::frame(kind, payload));
+            self.queue.extend(shim_protocol::frame(kind, payload));
             self.flush();
         }
     }
@@ -138,7 +138,7 @@ impl Client {
         }
         let mut messages = Vec::new();
         while let Some(head) = self.partial.first_chunk::<5>().copied() {
-            let Ok(length) = protocol::payload_length(head) else {
+            let Ok(length) = shim_protocol::payload_length(head) else {
                 self.gone = true;
                 break;
             };

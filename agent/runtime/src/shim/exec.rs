@@ -13,14 +13,14 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns};
 
 use super::client::Client;
-use super::relay::{Relay, Streams, Token};
-use super::report::{self, PATIENCE, read_until};
+use super::exec_status::{self, PATIENCE, read_until};
+use super::stdio_relay::{Relay, Streams, Token};
 use super::{Pipes, Settings, StreamSettings, exit_status, make_pipe, wait_for, wait_for_signals};
 use crate::init::process::{self, Crossing, ExecFailure, NOT_EXECUTABLE};
 use crate::init::{enter_user_namespace, terminal};
-use crate::plan::{ExecMode, ExecRequest, ExecResult, Plan};
-use crate::protocol;
-use crate::root::{Procfs, Root};
+use crate::init_config::{ExecMode, ExecRequest, ExecResult, Plan};
+use crate::rootfs::root_dir::{Procfs, Root};
+use crate::shim_protocol;
 use crate::sys::{self, End, Forked, Process, Successor};
 
 /// Output is returned as JSON in one frame.
@@ -48,13 +48,15 @@ pub(super) fn run(
     let _ = match outcome {
         Ok(None) => Ok(()),
         Ok(Some(result)) => match serde_json::to_vec(&result) {
-            Ok(text) => protocol::reply(&mut connection, protocol::OK, &text),
-            Err(error) => {
-                protocol::reply(&mut connection, protocol::FAILED, error.to_string().as_bytes())
-            }
+            Ok(text) => shim_protocol::reply(&mut connection, shim_protocol::OK, &text),
+            Err(error) => shim_protocol::reply(
+                &mut connection,
+                shim_protocol::FAILED,
+                error.to_string().as_bytes(),
+            ),
         },
         Err(Failure { kind, message }) => {
-            protocol::reply(&mut connection, kind, message.as_bytes())
+            shim_protocol::reply(&mut connection, kind, message.as_bytes())
         }
     };
     sys::exit_now(0)
@@ -68,7 +70,7 @@ struct Failure {
 
 impl From<String> for Failure {
     fn from(message: String) -> Self {
-        Self { kind: protocol::FAILED, message }
+        Self { kind: shim_protocol::FAILED, message }
     }
 }
 
@@ -142,7 +144,7 @@ fn exec(
         return Err("the container has kept the command from starting".to_owned().into());
     };
     let command = starting.command()?;
-    if let Some(ExecFailure { code, message }) = report::failure(&failed) {
+    if let Some(ExecFailure { code, message }) = exec_status::failure(&failed) {
         if let Some(command) = command {
             // It ends by itself, unless this was said in its name.
             kill(&command);
@@ -166,9 +168,15 @@ fn exec(
         ExecMode::Attach | ExecMode::Detach => {
             let pid = running.process.pid().to_string();
             // The client may be gone already: the command runs all the same.
-            let _ = protocol::reply(connection, protocol::OK, pid.as_bytes()).and_then(|()| {
-                sys::send_descriptor(connection, protocol::PROCESS, running.process.as_fd())
-            });
+            let _ = shim_protocol::reply(connection, shim_protocol::OK, pid.as_bytes()).and_then(
+                |()| {
+                    sys::send_descriptor(
+                        connection,
+                        shim_protocol::PROCESS,
+                        running.process.as_fd(),
+                    )
+                },
+            );
             let client = match request.mode {
                 ExecMode::Attach => connection.try_clone().ok(),
                 ExecMode::Collect | ExecMode::Detach => None,

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant, SystemTime};
 use nix::poll::{PollFd, PollFlags};
 
 use super::client::Client;
-use super::keeper::Keeper;
-use super::relay::Token;
-use super::report::{self, is_readable, read_until};
+use super::exec_status::{self, is_readable, read_until};
+use super::lease_watchdog::Keeper;
+use super::stdio_relay::Token;
 use super::{Shim, exec, nanos};
-use crate::protocol::{self, Request};
+use crate::shim_protocol::{self, Request};
 use crate::sys::{self, Forked};
 
 /// For the way of an answer, which has room in the socket; and for the end of what has said that it ends.
@@ -41,7 +41,7 @@ impl Asking {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
-            if protocol::parse_request(&self.received)?.is_some() {
+            if shim_protocol::parse_request(&self.received)?.is_some() {
                 return Ok(true);
             }
         }
@@ -86,7 +86,7 @@ impl Shim<'_> {
             Err(_) => return,
         }
         let Asking { connection, received } = asking;
-        if let Ok(Some((request, payload))) = protocol::parse_request(&received)
+        if let Ok(Some((request, payload))) = shim_protocol::parse_request(&received)
             && connection.set_nonblocking(false).is_ok()
             && connection.set_write_timeout(Some(PATIENCE)).is_ok()
         {
@@ -103,14 +103,14 @@ impl Shim<'_> {
             Request::Wait if self.waiting.len() < MAX_WAITING => {
                 return self.waiting.push(connection);
             }
-            Request::Wait => Err((protocol::FAILED, "too many wait for it".to_owned())),
+            Request::Wait => Err((shim_protocol::FAILED, "too many wait for it".to_owned())),
             Request::Exec => return self.exec(connection, payload),
             Request::Attach => return self.attach(connection, payload),
         };
         // A client that went away wants no answer.
         let _ = match answer {
-            Ok(text) => protocol::reply(&mut connection, protocol::OK, text.as_bytes()),
-            Err((kind, text)) => protocol::reply(&mut connection, kind, text.as_bytes()),
+            Ok(text) => shim_protocol::reply(&mut connection, shim_protocol::OK, text.as_bytes()),
+            Err((kind, text)) => shim_protocol::reply(&mut connection, kind, text.as_bytes()),
         };
     }
 
@@ -121,19 +121,20 @@ impl Shim<'_> {
 
     fn start(&mut self) -> Result<String, (u8, String)> {
         if self.started.is_some() {
-            return Err((protocol::FAILED, "it is running".to_owned()));
+            return Err((shim_protocol::FAILED, "it is running".to_owned()));
         }
-        let gone = |error: std::io::Error| (protocol::FAILED, format!("init is gone: {error}"));
+        let gone =
+            |error: std::io::Error| (shim_protocol::FAILED, format!("init is gone: {error}"));
         self.tell_init().map_err(gone)?;
         self.words = None;
-        let report = read_until(&self.outcome, Instant::now() + report::PATIENCE);
+        let report = read_until(&self.outcome, Instant::now() + exec_status::PATIENCE);
         self.follow_init().map_err(gone)?;
         let Some(report) = report else {
             let _ = self.init.signal(libc::SIGKILL);
             let why = "the processes that it is to be among have kept it from starting";
-            return Err((protocol::FAILED, why.to_owned()));
+            return Err((shim_protocol::FAILED, why.to_owned()));
         };
-        if let Some(failed) = report::failure(&report) {
+        if let Some(failed) = exec_status::failure(&report) {
             // It ends by itself, unless this was said in its name.
             if !is_readable(&self.init, Instant::now() + PATIENCE) {
                 let _ = self.init.signal(libc::SIGKILL);
@@ -154,16 +155,17 @@ impl Shim<'_> {
         self.init
             .signal(number.into())
             .map(|()| String::new())
-            .map_err(|error| (protocol::FAILED, format!("signal {number}: {error}")))
+            .map_err(|error| (shim_protocol::FAILED, format!("signal {number}: {error}")))
     }
 
     fn set_lease(&mut self, payload: &[u8]) -> Result<String, (u8, String)> {
         let Some(millis) = payload.first_chunk::<8>() else {
-            return Err((protocol::FAILED, "a lease without a time".to_owned()));
+            return Err((shim_protocol::FAILED, "a lease without a time".to_owned()));
         };
         // Somebody may have killed the one before.
         if self.keeper.as_mut().is_none_or(|keeper| keeper.set(millis).is_err()) {
-            let failed = |error| (protocol::FAILED, format!("nobody keeps its lease: {error}"));
+            let failed =
+                |error| (shim_protocol::FAILED, format!("nobody keeps its lease: {error}"));
             let keeper = Keeper::start(self.settings).map_err(failed)?;
             self.keeper.insert(keeper).set(millis).map_err(failed)?;
         }
@@ -172,7 +174,7 @@ impl Shim<'_> {
 
     fn attach(&mut self, mut connection: UnixStream, payload: &[u8]) {
         let brings_input = payload.first() == Some(&1);
-        if protocol::reply(&mut connection, protocol::OK, &[]).is_err() {
+        if shim_protocol::reply(&mut connection, shim_protocol::OK, &[]).is_err() {
             return;
         }
         if let Ok(mut client) = Client::new(connection, brings_input) {
@@ -184,7 +186,11 @@ impl Shim<'_> {
     fn exec(&mut self, mut connection: UnixStream, payload: &[u8]) {
         if self.started.is_none() {
             // Its init is on the host's side of some namespaces.
-            let _ = protocol::reply(&mut connection, protocol::FAILED, b"it has not started yet");
+            let _ = shim_protocol::reply(
+                &mut connection,
+                shim_protocol::FAILED,
+                b"it has not started yet",
+            );
             return;
         }
         match sys::fork() {
@@ -202,7 +208,8 @@ impl Shim<'_> {
             Ok(Forked::Parent(_)) => {}
             Err(error) => {
                 let text = format!("no process for the exec: {error}");
-                let _ = protocol::reply(&mut connection, protocol::FAILED, text.as_bytes());
+                let _ =
+                    shim_protocol::reply(&mut connection, shim_protocol::FAILED, text.as_bytes());
                 let _ = connection.flush();
             }
         }

@@ -7,7 +7,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use crate::cgroup;
-use crate::plan::IdRange;
+use crate::init_config::IdRange;
 
 /// A container's standard streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

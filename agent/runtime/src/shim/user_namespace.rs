@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::Uid;
 
-use crate::plan::IdRange;
+use crate::init_config::IdRange;
 use crate::sys::{self, Forked};
 
 /// The namespaces, held by their files.

@@ -272,7 +272,8 @@ pub(super) fn nobody_comes_among_processes_that_have_the_hosts_rights_or_files(f
     let visit = |right: &str| {
         let mut request = fixture.request("box", &["true"], |_| {});
         request.namespaces.pid = Namespace::Of("first".to_owned());
-        request.capabilities = shoal_runtime::capability::set(&[right.to_owned()], &[]).unwrap();
+        request.capabilities =
+            shoal_runtime::security::capability::set(&[right.to_owned()], &[]).unwrap();
         fixture.runtime.create("box", request).map(drop).map_err(|error| error.to_string())
     };
     assert_eq!(visit("SYS_PTRACE").unwrap_err(), "container first is not running");

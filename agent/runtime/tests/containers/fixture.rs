@@ -83,7 +83,7 @@ impl Fixture {
             },
             user: String::new(),
             additional_groups: Vec::new(),
-            capabilities: shoal_runtime::capability::set(&[], &[]).unwrap(),
+            capabilities: shoal_runtime::security::capability::set(&[], &[]).unwrap(),
             seccomp: shoal_runtime::Seccomp::Default,
             init: false,
             streams: shoal_runtime::Streams::default(),

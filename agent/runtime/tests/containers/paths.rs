@@ -235,7 +235,8 @@ pub(super) fn mounts_propagate_as_asked(fixture: &Fixture) {
                     spec::mount("bind", &shared, Path::new("/data"), &["rbind", propagation]);
                 options.mounts = vec![bind.unwrap()];
             });
-        request.capabilities = shoal_runtime::capability::set(&["ALL".to_owned()], &[]).unwrap();
+        request.capabilities =
+            shoal_runtime::security::capability::set(&["ALL".to_owned()], &[]).unwrap();
         request.seccomp = Seccomp::Unconfined;
         request.apparmor = AppArmor::Unconfined;
         fixture.start(id, request);

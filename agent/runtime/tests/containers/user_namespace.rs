@@ -110,7 +110,7 @@ pub(super) fn rights_end_at_it(fixture: &Fixture) {
     // With every capability that there is, in its own namespaces alone.
     let all = |request: &mut CreateRequest| {
         remapped(request);
-        let all = shoal_runtime::capability::set(&["ALL".to_owned()], &[]).unwrap();
+        let all = shoal_runtime::security::capability::set(&["ALL".to_owned()], &[]).unwrap();
         request.capabilities = all;
         request.seccomp = shoal_runtime::Seccomp::Unconfined;
     };

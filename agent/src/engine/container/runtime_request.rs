@@ -10,10 +10,9 @@ use shoal_files::truncate::excerpt;
 use shoal_network::Network;
 use shoal_proto::net::resolver;
 use shoal_proto::v1::ContainerSpec;
+use shoal_runtime::security::capability;
 use shoal_runtime::spec::{self, ContainerOptions};
-use shoal_runtime::{
-    AppArmor, CreateRequest, Namespace, Namespaces, Rootfs, Seccomp, Streams, capability,
-};
+use shoal_runtime::{AppArmor, CreateRequest, Namespace, Namespaces, Rootfs, Seccomp, Streams};
 
 use super::mount_sources::Sources;
 use super::namespaces::{UnknownMode, namespaces};

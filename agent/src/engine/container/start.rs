@@ -6,7 +6,8 @@ use std::path::Path;
 use shoal_image::Snapshot;
 use shoal_network::{AttachRequest, NetworkError};
 use shoal_proto::v1::ContainerSpec;
-use shoal_runtime::{ContainerState, Namespace, RuntimeError, capability};
+use shoal_runtime::security::capability;
+use shoal_runtime::{ContainerState, Namespace, RuntimeError};
 
 use super::images;
 use super::mounts::{provide_volumes, rootfs};

@@ -11,7 +11,7 @@ use nix::sys::stat::fstatat;
 use rustix::fs::OFlags;
 
 use super::shared_memory::within;
-use crate::root::{Root, is_procfs};
+use crate::rootfs::root_dir::{Root, is_procfs};
 use crate::sys;
 
 /// To be mounted here. `mounts` is that container's mount namespace, `pids` its pid namespace.

@@ -2,12 +2,12 @@
 //! by each container's init with one system call.
 
 mod abi;
+mod arg_width;
 mod bpf;
 mod compile;
 mod condition;
-mod guard;
+mod prefilter;
 mod profile;
-mod width;
 
 use abi::Abi;
 use profile::{Host, Profile};
@@ -68,7 +68,7 @@ pub(crate) fn default_program(capabilities: u64) -> Result<Option<Program>, Runt
     let mut program = program(DEFAULT, capabilities)?;
     if let Some(program) = &mut program {
         let guard =
-            guard::guard(Abi::NATIVE.family(), CapabilitySet::from_bits_retain(capabilities));
+            prefilter::guard(Abi::NATIVE.family(), CapabilitySet::from_bits_retain(capabilities));
         program.code.splice(..0, guard.iter().map(|one| (one.code, one.jt, one.jf, one.k)));
     }
     Ok(program)

@@ -13,12 +13,11 @@
 
 use std::collections::BTreeMap;
 
-use super::ProfileError;
 use super::abi::Abi;
 use super::bpf::{JUMP, JUMP_EQ, JUMP_GE, LOAD, RETURN, jump, op};
 use super::condition::{Condition, FAIL};
 use super::profile::{Action, Argument, Host, Operator, Profile, Rule};
-use super::width;
+use super::{ProfileError, arg_width};
 use crate::sys::Filter;
 
 pub(super) const OFFSET_NR: u32 = 0;
@@ -93,7 +92,7 @@ fn answers(
             if *verdict == default {
                 continue;
             }
-            let narrow = |index| !abi.is_wide() || width::is_narrow(name, index);
+            let narrow = |index| !abi.is_wide() || arg_width::is_narrow(name, index);
             let cases = cases(&rule.args, narrow, *verdict)?;
             calls.entry(number).or_default().extend(cases);
             if let Some(way) = abi.multiplexed(name) {

@@ -13,8 +13,8 @@ use rustix::fs::{FileType, Stat};
 use shoal_files::{Folder, Memory, Walk, kind, split};
 
 use crate::init::mounts::MOUNTS;
-use crate::init::nesting::link;
-use crate::plan::Rootfs;
+use crate::init::nested_mounts::link;
+use crate::init_config::Rootfs;
 
 /// Bytes of all paths together: some 300,000 changes.
 const MOST: usize = 32 << 20;

@@ -61,7 +61,7 @@ fn meaning<'a>(
     let facts = |condition: &Value| {
         let mut facts = Vec::new();
         for cap in condition["caps"].as_array().into_iter().flatten() {
-            let bit = crate::capability::bit(cap.as_str().unwrap()).unwrap();
+            let bit = crate::security::capability::bit(cap.as_str().unwrap()).unwrap();
             facts.push(host.capabilities & (1 << bit) != 0);
         }
         if let Some(arches) = condition["arches"].as_array() {
@@ -118,7 +118,7 @@ fn all_names() -> BTreeSet<String> {
 }
 
 fn hosts() -> impl Iterator<Item = (Host, &'static [Abi])> {
-    let default = crate::capability::set(&[], &[]).unwrap();
+    let default = crate::security::capability::set(&[], &[]).unwrap();
     let machines: [(Abi, &[Abi]); 2] = [
         (Abi::X86_64, &[Abi::X86_64, Abi::X86, Abi::X32]),
         (Abi::Aarch64, &[Abi::Aarch64, Abi::Arm]),
@@ -183,7 +183,7 @@ fn every_call_gets_what_the_default_profile_says() {
 /// What was wrong once, or is where Docker's users would notice.
 #[test]
 fn the_default_profile_knows_these() {
-    let capabilities = crate::capability::set(&[], &[]).unwrap();
+    let capabilities = crate::security::capability::set(&[], &[]).unwrap();
     let host = Host { native: Abi::X86_64, kernel: (6, 1), capabilities };
     let program = read(DEFAULT, &host).unwrap().unwrap();
     let call = |abi: Abi, name: &str, first| {

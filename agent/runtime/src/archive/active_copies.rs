@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::layer::{self, Mounted};
+use crate::rootfs::upperdir_lock::{self, Mounted};
 use crate::sys::Process;
 
 /// How long a start waits for them.
@@ -48,7 +48,7 @@ impl Copies {
     /// Waits until nobody has the layer mounted; ends those that take too long.
     pub(crate) fn make_way(&self, layer: &Path) -> io::Result<()> {
         let deadline = Instant::now() + PATIENCE;
-        while !layer::is_free(layer)? {
+        while !upperdir_lock::is_free(layer)? {
             if Instant::now() >= deadline {
                 return self.end(layer);
             }

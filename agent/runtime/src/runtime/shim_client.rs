@@ -8,9 +8,9 @@ use super::Runtime;
 use crate::console::{self, ConsoleReader, ConsoleWriter};
 use crate::error::RuntimeError;
 use crate::exec::ExecProcess;
-use crate::plan::{ExecRequest, ExecResult};
-use crate::protocol::{self, Request};
-use crate::spawn::PATIENCE;
+use crate::init_config::{ExecRequest, ExecResult};
+use crate::shim_protocol::{self, Request};
+use crate::shim_spawner::PATIENCE;
 use crate::sys::{self, Process};
 
 impl Runtime {
@@ -71,7 +71,7 @@ impl Runtime {
         let opened = blocking(move || {
             let (connection, pid) = this.open_stream(&name, Request::Exec, &payload)?;
             let handle = match sys::receive_descriptor(&connection) {
-                Ok((Some(protocol::PROCESS), Some(handle))) => Ok(handle),
+                Ok((Some(shim_protocol::PROCESS), Some(handle))) => Ok(handle),
                 Ok(_) => Err(io::ErrorKind::InvalidData.into()),
                 Err(error) => Err(error),
             };
@@ -94,18 +94,18 @@ impl Runtime {
     ) -> Result<(UnixStream, String), RuntimeError> {
         self.check_exists(id)?;
         let ask = || {
-            let mut stream = protocol::connect(&self.dir(id))?;
+            let mut stream = shim_protocol::connect(&self.dir(id))?;
             stream.set_read_timeout(Some(PATIENCE))?;
-            io::Write::write_all(&mut stream, &protocol::frame(request.byte(), payload))?;
-            let answer = protocol::read_frame(&mut stream)?;
+            io::Write::write_all(&mut stream, &shim_protocol::frame(request.byte(), payload))?;
+            let answer = shim_protocol::read_frame(&mut stream)?;
             Ok((stream, answer))
         };
         let (stream, (kind, answer)) =
             ask().map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })?;
         let text = String::from_utf8_lossy(&answer).into_owned();
         match kind {
-            protocol::OK => Ok((stream, text)),
-            protocol::FAILED => Err(RuntimeError::Setup(text)),
+            shim_protocol::OK => Ok((stream, text)),
+            shim_protocol::FAILED => Err(RuntimeError::Setup(text)),
             code => Err(RuntimeError::Exec { code: code.into(), message: text }),
         }
     }
@@ -120,7 +120,7 @@ impl Runtime {
         let limit = Duration::from_millis(request.timeout_ms);
         let patience = (!limit.is_zero()).then(|| limit.saturating_add(PATIENCE));
         match self.request_within(id, Request::Exec, &payload, patience)? {
-            (protocol::OK, text) => serde_json::from_str(&text)
+            (shim_protocol::OK, text) => serde_json::from_str(&text)
                 .map_err(|error| RuntimeError::Setup(format!("the exec's answer: {error}"))),
             (_, message) => Err(RuntimeError::Setup(message)),
         }
@@ -145,10 +145,10 @@ impl Runtime {
     ) -> Result<(u8, String), RuntimeError> {
         self.check_exists(id)?;
         let ask = || {
-            let mut stream = protocol::connect(&self.dir(id))?;
+            let mut stream = shim_protocol::connect(&self.dir(id))?;
             stream.set_read_timeout(patience)?;
-            io::Write::write_all(&mut stream, &protocol::frame(request.byte(), payload))?;
-            protocol::read_frame(&mut stream)
+            io::Write::write_all(&mut stream, &shim_protocol::frame(request.byte(), payload))?;
+            shim_protocol::read_frame(&mut stream)
         };
         let (kind, payload) =
             ask().map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })?;

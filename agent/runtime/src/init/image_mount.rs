@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, umount2};
 use oci_spec::runtime::Mount;
 
+use super::idmap;
 use super::mount_options::Options;
 use super::mounts::{mount_layers, mount_overlay, open_part};
-use super::ownership;
-use crate::plan::Rootfs;
+use crate::init_config::Rootfs;
 use crate::spec::{LAYERS, UPPER, WORK};
 use crate::sys::{clone_mount, clone_opened};
 
@@ -37,14 +37,14 @@ pub(super) fn tree(
             let (upper, work) = (upper.into(), work.into());
             let rootfs = Rootfs::Overlay { lower: layers, upper, work, is_volatile: true };
             match user {
-                Some(user) => ownership::map_layers(&rootfs, mapped, user)
+                Some(user) => idmap::map_layers(&rootfs, mapped, user)
                     .and_then(|rootfs| mount_overlay(at, &rootfs)),
                 None => mount_overlay(at, &rootfs),
             }
         }
         _ => {
             if let Some(user) = user {
-                layers = ownership::map_lower(&layers, mapped, user).map_err(io::Error::other)?;
+                layers = idmap::map_lower(&layers, mapped, user).map_err(io::Error::other)?;
             }
             mount_layers(at, &layers, "")
         }

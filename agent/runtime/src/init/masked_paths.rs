@@ -9,9 +9,9 @@ use nix::mount::{MsFlags, mount};
 use rustix::fs::OFlags;
 
 use super::mounts::{by_fd, is_folder};
-use super::nesting::{Nesting, is_kernels};
-use crate::plan::Plan;
-use crate::root::{NULL, Root};
+use super::nested_mounts::{Nesting, is_kernels};
+use crate::init_config::Plan;
+use crate::rootfs::root_dir::{NULL, Root};
 use crate::sys::{attach_mount, clone_opened, restrict_mount};
 
 /// Hides and write-protects what the spec says, after everything that must still write has.

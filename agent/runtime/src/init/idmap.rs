@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid, setgroups};
 
 use super::mounts::common_folder;
-use crate::plan::{IdRange, Rootfs};
+use crate::init_config::{IdRange, Rootfs};
 use crate::sys;
 
 /// The same layers, seen with mapped owners: mounts below the folder, in this mount namespace alone.

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::binary::Binary;
 use crate::error::RuntimeError;
-use crate::protocol;
+use crate::sealed_binary::Binary;
 use crate::shim::{self, Joined, Settings};
+use crate::shim_protocol;
 
 /// Set-up of one container takes milliseconds; a shim that has not answered by then is stuck.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ impl Spawner {
 
     fn try_run(&self, settings: &Settings, joined: &Joined) -> Result<u32, RuntimeError> {
         let system = |what: &'static str| move |source| RuntimeError::System { what, source };
-        let request = protocol::frame(protocol::OK, &settings.encode());
+        let request = shim_protocol::frame(shim_protocol::OK, &settings.encode());
         let ask = |mut shim: UnixStream| {
             shim.write_all(&request).and_then(|()| joined.send(&shim)).map(|()| shim)
         };
@@ -68,9 +68,9 @@ impl Spawner {
         };
         // Cut off: the shim was killed before it could say why.
         let (kind, answer) =
-            protocol::read_frame(&mut shim).map_err(system("hear from the shim"))?;
+            shim_protocol::read_frame(&mut shim).map_err(system("hear from the shim"))?;
         match (kind, <[u8; 4]>::try_from(answer.as_slice())) {
-            (protocol::OK, Ok(pid)) => Ok(u32::from_le_bytes(pid)),
+            (shim_protocol::OK, Ok(pid)) => Ok(u32::from_le_bytes(pid)),
             _ => Err(RuntimeError::Setup(String::from_utf8_lossy(&answer).into_owned())),
         }
     }

@@ -158,7 +158,8 @@ impl Rule {
     /// Whether the rule is for this machine and a container with those capabilities.
     pub(super) fn applies(&self, host: &Host) -> Result<bool, ProfileError> {
         let has = |name: &String| {
-            crate::capability::bit(name).is_some_and(|bit| host.capabilities & (1 << bit) != 0)
+            crate::security::capability::bit(name)
+                .is_some_and(|bit| host.capabilities & (1 << bit) != 0)
         };
         let here = |arches: &[String]| arches.iter().any(|arch| arch == host.native.short_name());
         let (includes, excludes) = (&self.includes, &self.excludes);

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use crate::fill::{Image, apart};
 use crate::init::user::resolve;
-use crate::plan::Rootfs;
-use crate::root::Root;
+use crate::init_config::Rootfs;
+use crate::rootfs::root_dir::Root;
+use crate::rootfs::volume_populate::{Image, apart};
 
 /// The user and group that `user[:group]` means to a container that does not run yet. `at` is any folder.
 pub(crate) fn owner(rootfs: &Rootfs, text: &str, at: &Path) -> Result<(u32, u32), String> {

@@ -12,7 +12,7 @@ use super::client::{Client, Message};
 use crate::exit::ExitStatus;
 use crate::log::sink::Sink;
 use crate::log::writer::Stream;
-use crate::protocol::stream;
+use crate::shim_protocol::stream;
 use crate::sys::{self, Process};
 
 /// Input that waits for the process; a client that sends more waits too.

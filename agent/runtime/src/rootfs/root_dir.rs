@@ -14,9 +14,9 @@ use nix::sys::stat::{FileStat, Mode, SFlag, fstat, makedev, mkdirat};
 use rustix::fs::{OFlags, ResolveFlags};
 use shoal_files::Folder;
 
-use crate::plan::IdRange;
+use crate::init_config::IdRange;
+use crate::rootfs::path_resolver::View;
 use crate::sys;
-use crate::view::View;
 
 /// What of a file like /etc/passwd is read: it is the container's, and may be without an end.
 const MOST_READ: u64 = 16 << 20;

@@ -10,8 +10,8 @@ use rustix::io::Errno;
 use shoal_files::Folder;
 use shoal_files::writable_dirs::Written;
 
-use crate::init::nesting::{MOST_LINKS, link};
-use crate::root::is_procfs;
+use crate::init::nested_mounts::{MOST_LINKS, link};
+use crate::rootfs::root_dir::is_procfs;
 
 pub(crate) struct View {
     root: Folder,

@@ -15,7 +15,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use shoal_files::Folder;
 
-use crate::plan::Rootfs;
+use crate::init_config::Rootfs;
 
 /// Between two looks at a layer that somebody has mounted.
 const PAUSE: Duration = Duration::from_millis(5);

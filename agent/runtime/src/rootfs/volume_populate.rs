@@ -27,8 +27,8 @@ use shoal_files::Folder;
 use shoal_files::free_space::Room;
 
 use crate::init::mounts::mount_layers;
-use crate::layer::{self, Mounted};
-use crate::plan::Rootfs;
+use crate::init_config::Rootfs;
+use crate::rootfs::upperdir_lock::{self, Mounted};
 use crate::sys::restrict_mount;
 use copy::copy;
 use staging::Staging;
@@ -203,7 +203,7 @@ impl Image {
         // Files get the rights that they are made with; the thread shares this with no other by now.
         nix::sys::stat::umask(nix::sys::stat::Mode::empty());
         let Rootfs::Overlay { lower, upper, .. } = rootfs;
-        let mounted = layer::claim(upper, LAYER_PATIENCE)
+        let mounted = upperdir_lock::claim(upper, LAYER_PATIENCE)
             .map_err(|error| format!("lock {}: {error}", upper.display()))?;
         let layers: Vec<PathBuf> = std::iter::once(upper).chain(lower).cloned().collect();
         mount_layers(at, &layers, "")?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use oci_spec::runtime::Spec;
 use serde::{Deserialize, Serialize};
 
-use crate::seccomp::Program;
+use crate::security::seccomp::Program;
 
 /// The container's root file system.
 #[derive(Debug, Clone, Serialize, Deserialize)]

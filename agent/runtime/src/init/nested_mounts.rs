@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use shoal_files::shared_dirs::Shared;
 use shoal_files::truncate::excerpt;
 
-use crate::root::{Root, is_procfs};
+use crate::rootfs::root_dir::{Root, is_procfs};
 use crate::sys;
 
 /// Links that are followed in one path (path_resolution(7)).
