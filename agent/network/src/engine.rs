@@ -1,12 +1,15 @@
 //! A node's network as one handle: brings about what is desired, attaches containers.
 
+mod address_owners;
 mod attach;
-mod found;
-mod holders;
-mod kept;
-mod taken;
-mod unheard;
-mod upkeep;
+pub(crate) mod conntrack_limit;
+pub(crate) mod drift_monitor;
+mod observed;
+mod persisted_state;
+mod port_conflicts;
+pub(crate) mod reachability;
+mod repair;
+mod stale_endpoints;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,25 +25,24 @@ use tokio::sync::{Mutex, MutexGuard, OnceCell, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::antispoof::{Antispoof, LoadClassifier};
-use crate::coexist::Coexist;
-use crate::desired::{Desired, Network, Peer, PublishedPort};
+use crate::conntrack_cleanup::{Flows, Places};
+use crate::endpoint::antispoof::{Antispoof, LoadClassifier};
 use crate::error::NetworkError;
+use crate::firewall::coexist::Coexist;
 use crate::firewall::{Firewall, FirewallKind, Former};
-use crate::flows::{Flows, Places};
-use crate::link;
-use crate::name::Names;
+use crate::kernel::{link, sysctl};
+use crate::model::desired::{Desired, Network, Peer, PublishedPort};
+use crate::model::firewall::{Device, Family, Host, View};
+use crate::model::name::Names;
 use crate::overlay::{OVERHEAD, Overlay};
 use crate::proxy::{self, Proxy};
-use crate::view::{Device, Family, Host, View};
-use crate::{crowd, guard, reach, sysctl};
 
+use address_owners::Holders;
 pub use attach::{AttachRequest, InterfaceSettings};
-use holders::Holders;
-use kept::Kept;
-use taken::Led;
-pub use taken::TakenPort;
-use unheard::History;
+use persisted_state::Kept;
+use port_conflicts::Led;
+pub use port_conflicts::TakenPort;
+use stale_endpoints::History;
 
 /// Until a port that somebody else has is tried again.
 const TRY: Duration = Duration::from_secs(10);
@@ -184,11 +186,11 @@ impl Engine {
             config,
         };
         let engine = Self { shared: Arc::new(shared) };
-        tokio::spawn(guard::run(engine.clone()));
+        tokio::spawn(drift_monitor::run(engine.clone()));
         tokio::spawn(engine.shared.flows.clone().run());
-        tokio::spawn(reach::run(engine.clone(), known.clone()));
-        tokio::spawn(reach::path::run(engine.clone(), known));
-        tokio::spawn(crowd::run(engine.clone()));
+        tokio::spawn(reachability::run(engine.clone(), known.clone()));
+        tokio::spawn(reachability::path_mtu::run(engine.clone(), known));
+        tokio::spawn(conntrack_limit::run(engine.clone()));
         Ok(engine)
     }
 
@@ -422,7 +424,7 @@ impl Engine {
 
     /// The node's UDP ports where answers come for containers: who publishes one gets those. None where the kernel does not tell.
     pub async fn udp_source_ports(&self) -> BTreeSet<u16> {
-        let ports = tokio::task::spawn_blocking(crate::flows::udp_source_ports).await;
+        let ports = tokio::task::spawn_blocking(crate::conntrack_cleanup::udp_source_ports).await;
         ports.ok().and_then(Result::ok).unwrap_or_default()
     }
 

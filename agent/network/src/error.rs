@@ -4,7 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use crate::desired::Protocol;
+use crate::model::desired::Protocol;
 
 /// Why something could not be set up.
 #[derive(Debug, thiserror::Error)]

@@ -1,15 +1,19 @@
 //! The host's firewall, by whichever of its programs is there. Both make the same of a [`View`].
 
+pub(crate) mod coexist;
+pub(crate) mod iptables;
+pub(crate) mod nft;
+
 use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use crate::error::NetworkError;
-use crate::iptables::Iptables;
-use crate::name::Names;
-use crate::nft::Nft;
-use crate::view::View;
+use crate::firewall::iptables::Iptables;
+use crate::firewall::nft::Nft;
+use crate::model::firewall::View;
+use crate::model::name::Names;
 
 /// What rules are made with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

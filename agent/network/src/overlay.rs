@@ -8,7 +8,6 @@
 //! with the node that sent it, and marked replies are routed by that node's own table ([`Marks`]).
 
 mod kernel;
-mod marks;
 mod peer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,13 +21,14 @@ use ipnet::Ipv4Net;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo};
 use rtnetlink::{Handle, IpVersion, LinkVxlan};
 
-use crate::desired::Overlay as Desired;
 use crate::error::NetworkError;
-use crate::view::{Family, View};
-use crate::{link, name, sysctl};
+use crate::kernel::{link, sysctl};
+use crate::model::desired::Overlay as Desired;
+use crate::model::firewall::{Family, View};
+use crate::model::name;
 
+pub(crate) use crate::model::marks::{MARK, MARK_MASK, Marks, WRAPPED, zone};
 use kernel::Part;
-pub(crate) use marks::{MARK, MARK_MASK, Marks, WRAPPED, zone};
 use peer::{
     add_peer, add_route, add_second, forget_peer, forget_route, forget_rules, forget_way_back,
     link_address, pass_unmarked, route_back, routes,

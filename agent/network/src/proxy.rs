@@ -1,4 +1,4 @@
-//! The node's proxy serves packets where the kernel's rules can't: names for containers ([`crate::dns`]);
+//! The node's proxy serves packets where the kernel's rules can't: names for containers ([`crate::proxy::dns`]);
 //! published ports on loopback, for the node's own processes and for IPv6 clients of networks without it; and
 //! those whose connections begin with a header.
 //!
@@ -7,20 +7,22 @@
 //! either ends, and tells the process all that it goes by, whole at each change.
 
 mod config;
-mod datagrams;
-mod header;
-mod keeper;
-mod link;
+mod control_conn;
+pub(crate) mod dns;
+pub(crate) mod fd_quota;
+mod pid_file;
+mod privileges;
 mod process;
 mod protocol;
-mod published;
-mod record;
-mod rights;
+mod proxy_protocol;
+mod published_ports;
+mod reuseport;
 mod sockets;
 mod splice;
-mod steer;
+mod supervisor;
 mod tcp;
 mod udp;
+mod udp_socket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
@@ -33,17 +35,15 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::desired::{Desired, OwnPort, PortMode, Protocol, PublishedPort};
-use crate::dns;
 use crate::error::NetworkError;
-use crate::ports::owner;
-use crate::share;
+use crate::kernel::port_owner::owner;
+use crate::model::desired::{Desired, OwnPort, PortMode, Protocol, PublishedPort};
 use config::{Config, Fronts, Role, encoded};
-pub(crate) use datagrams::sender;
-use keeper::Keeper;
 pub use process::run_if_proxy;
-use published::Choice;
+use published_ports::Choice;
 use sockets::{Place, Sockets};
+use supervisor::Keeper;
+pub(crate) use udp_socket::sender;
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
 /// `argv[0]` of the process.
@@ -112,10 +112,10 @@ impl Proxy {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&setup.dir);
         made.map_err(NetworkError::io(&setup.dir))?;
         // Each socket is a file of the agent's too.
-        share::limit();
+        fd_quota::limit();
         let (config, hears) = watch::channel(Arc::default());
         let (does, done) = watch::channel(0);
-        let version = record::own_version().map_err(NetworkError::io(Path::new(OWN_PROGRAM)))?;
+        let version = pid_file::own_version().map_err(NetworkError::io(Path::new(OWN_PROGRAM)))?;
         let (keeper, left) = Keeper::find(setup.clone(), hears, does, version).await;
         tokio::spawn(keeper.run());
         Ok(Self {
@@ -257,7 +257,7 @@ impl Proxy {
         self.claims.clear();
         let (_, acknowledgement) = self.apply(&Desired::default()).await;
         acknowledgement.received().await;
-        record::end_all(&self.setup.dir).await;
+        pid_file::end_all(&self.setup.dir).await;
     }
 
     fn open_ports(&mut self, desired: &Desired) -> Vec<NetworkError> {

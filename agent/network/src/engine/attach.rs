@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::Engine;
-use crate::desired::Network;
+use crate::endpoint::interface_state::{self, Recorded};
+use crate::endpoint::veth::{self, Interface};
 use crate::error::NetworkError;
-use crate::record::{self, Recorded};
-use crate::veth::{self, Interface};
-use crate::{link, name};
+use crate::kernel::link;
+use crate::model::desired::Network;
+use crate::model::name;
 
 /// For a network that has just left the node with its last container, and comes back for the next.
 const RETURN: Duration = Duration::from_secs(10);
@@ -90,21 +91,21 @@ impl Engine {
         let namespace: OwnedFd = fs::File::open(netns).map_err(NetworkError::io(netns))?.into();
         let path = self.record(container);
         let before = match fs::read_to_string(&path) {
-            Ok(text) => record::parse(&text),
+            Ok(text) => interface_state::parse(&text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(source) => return Err(NetworkError::Io { path, source }),
         };
         let plan = self.plan(container, &before, requests);
         let all = [plan.gone.as_slice(), plan.kept.as_slice(), plan.new.as_slice()].concat();
         // Before they are there: an agent that starts anew finds what this one has made.
-        fs::write(&path, record::text(&all)).map_err(NetworkError::io(&path))?;
+        fs::write(&path, interface_state::text(&all)).map_err(NetworkError::io(&path))?;
         let attached = self.attach_all(namespace, &plan).await;
         // One that has gone meanwhile has not found the new interfaces.
         let attached = attached.and(self.require_networks(requests, Duration::ZERO).await);
         match &attached {
             Ok(()) => {
                 let stays = [plan.kept.as_slice(), plan.new.as_slice()].concat();
-                fs::write(&path, record::text(&stays)).map_err(NetworkError::io(&path))?;
+                fs::write(&path, interface_state::text(&stays)).map_err(NetworkError::io(&path))?;
             }
             Err(_) if before.is_empty() => {
                 if let Err(error) = self.detach(container).await {
@@ -117,7 +118,7 @@ impl Engine {
                     link::delete(&self.shared.netlink, &made.outer).await?;
                 }
                 let stays = [plan.gone.as_slice(), plan.kept.as_slice()].concat();
-                fs::write(&path, record::text(&stays)).map_err(NetworkError::io(&path))?;
+                fs::write(&path, interface_state::text(&stays)).map_err(NetworkError::io(&path))?;
             }
         }
         attached
@@ -154,7 +155,7 @@ impl Engine {
                 let made = Recorded {
                     outer: self.shared.names.veth(container, &network.id),
                     inner: request.settings.name.clone().unwrap_or_else(|| {
-                        record::free_name(plan.kept.iter().chain(&plan.new), &asked)
+                        interface_state::free_name(plan.kept.iter().chain(&plan.new), &asked)
                     }),
                     network: network.id.clone(),
                     addresses: network.both(request.address).collect(),
@@ -214,7 +215,7 @@ impl Engine {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(source) => return Err(NetworkError::Io { path, source }),
         };
-        let interfaces = record::parse(&record);
+        let interfaces = interface_state::parse(&record);
         for device in &interfaces {
             if let Err(error) = link::take_down(&self.shared.netlink, &device.outer).await {
                 tracing::warn!(container.id = container, %error, "an interface is up until it is gone");
@@ -268,7 +269,7 @@ impl Engine {
     ) -> Result<(), NetworkError> {
         let path = self.record(container);
         // It may be detached meanwhile.
-        let all = record::parse(&fs::read_to_string(&path).unwrap_or_default());
+        let all = interface_state::parse(&fs::read_to_string(&path).unwrap_or_default());
         let (kept, gone): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| wanted(&one.network));
         if gone.is_empty() {
             return Ok(());
@@ -277,7 +278,8 @@ impl Engine {
             link::delete(&self.shared.netlink, &device.outer).await?;
         }
         if let Ok(mut file) = fs::File::options().write(true).truncate(true).open(&path) {
-            file.write_all(record::text(&kept).as_bytes()).map_err(NetworkError::io(&path))?;
+            file.write_all(interface_state::text(&kept).as_bytes())
+                .map_err(NetworkError::io(&path))?;
         }
         Ok(())
     }

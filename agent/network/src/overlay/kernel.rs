@@ -10,7 +10,7 @@ use rtnetlink::packet_route::rule::{RuleAttribute, RuleMessage};
 use rtnetlink::{Handle, IpVersion, RouteMessageBuilder};
 
 use crate::error::NetworkError;
-use crate::view::Family;
+use crate::model::firewall::Family;
 
 /// A part that somebody may take away by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,8 +15,9 @@ use rtnetlink::{Handle, IpVersion, NeighbourAddRequest, RouteMessageBuilder};
 use super::kernel::Part;
 use super::{MARK, MARK_MASK, Way};
 use crate::error::NetworkError;
-use crate::view::Family;
-use crate::{link, name};
+use crate::kernel::link;
+use crate::model::firewall::Family;
+use crate::model::name;
 
 /// Before the host's own rules for what has a mark, whatever they are.
 const RULE_PRIORITY: u32 = 5200;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::published::Choice;
+use super::published_ports::Choice;
 use super::sockets::{Socket, SocketId};
 
 /// All that the process goes by.
@@ -14,7 +14,7 @@ use super::sockets::{Socket, SocketId};
 pub(super) struct Config {
     /// Grows with each change; 0 before the first.
     pub(super) number: u64,
-    /// [`crate::dns::Names`], encoded.
+    /// [`crate::proxy::dns::Names`], encoded.
     pub(super) names: Arc<[u8]>,
     /// [`Fronts`], encoded.
     pub(super) fronts: Arc<[u8]>,

@@ -16,10 +16,10 @@ use tokio::time::{sleep, timeout};
 
 use super::config::{Fronts, Role};
 use super::protocol::{self, FINISH, FRONTS, HAND_OVER, NAMES, OK, SOCKET};
-use super::published::Published;
+use super::published_ports::Published;
 use super::sockets::{SocketId, id};
-use super::{NAME, rights};
-use crate::dns::Dns;
+use super::{NAME, privileges};
+use crate::proxy::dns::Dns;
 
 /// Between two looks whether there is anything left to serve, while there is no agent.
 const LOOK: Duration = Duration::from_secs(10);
@@ -55,7 +55,7 @@ fn prepare(confine: fn(&str) -> io::Result<()>) -> io::Result<StdUnixListener> {
     // Signals to the agent's terminal are not for it. It leads no session yet.
     let _ = rustix::process::setsid();
     rustix::thread::set_name(c"shoal-proxy")?;
-    rights::leave(confine)?;
+    privileges::leave(confine)?;
     Ok(agents)
 }
 
@@ -222,7 +222,7 @@ mod tests {
 
     use super::*;
     use crate::proxy::config::encoded;
-    use crate::proxy::published::Choice;
+    use crate::proxy::published_ports::Choice;
 
     /// An agent at a process of its own.
     async fn start() -> (UnixStream, JoinHandle<io::Result<()>>, tempfile::TempDir) {

@@ -21,7 +21,7 @@ pub(super) const SOCKET: u8 = b'S';
 pub(super) const HAND_OVER: u8 = b'H';
 /// It is to listen no more, and to end with what clients have open by it.
 pub(super) const FINISH: u8 = b'F';
-/// Payload: [`crate::dns::Names`].
+/// Payload: [`crate::proxy::dns::Names`].
 pub(super) const NAMES: u8 = b'N';
 /// Payload: [`super::config::Fronts`].
 pub(super) const FRONTS: u8 = b'P';

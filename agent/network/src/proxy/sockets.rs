@@ -15,8 +15,8 @@ use rustix::net::sockopt::{
 };
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, listen, socket_with};
 
-use crate::desired::{OwnPort, Protocol};
-use crate::dns;
+use crate::model::desired::{OwnPort, Protocol};
+use crate::proxy::dns;
 
 /// Connections that wait to be accepted; the kernel's own limit is lower on most hosts (somaxconn).
 const BACKLOG: i32 = 4096;

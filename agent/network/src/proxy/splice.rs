@@ -18,7 +18,7 @@ use tokio::net::tcp::WriteHalf;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::published::{Files, PortFiles};
+use super::published_ports::{Files, PortFiles};
 
 /// What a pipe holds unless told otherwise (pipe(7)).
 const PIPE: usize = 65_536;

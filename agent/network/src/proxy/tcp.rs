@@ -9,8 +9,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::published::{Choice, PortFiles, Targets};
-use super::{header, splice};
+use super::published_ports::{Choice, PortFiles, Targets};
+use super::{proxy_protocol, splice};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Out of file descriptors: wait for some to be closed.
@@ -53,7 +53,7 @@ async fn forward(
 ) {
     let header = match (choice.proxy_protocol, client.local_addr()) {
         (false, _) => Vec::new(),
-        (true, Ok(own)) => header::header(address, own),
+        (true, Ok(own)) => proxy_protocol::header(address, own),
         (true, Err(_)) => return,
     };
     for target in choice.order(address.ip().to_canonical(), turn) {
@@ -157,7 +157,7 @@ mod tests {
             let mut received = Vec::new();
             server.read_to_end(&mut received).await.unwrap();
             let mut wanted = match proxy_protocol {
-                true => header::header(client.local_addr().unwrap(), own),
+                true => proxy_protocol::header(client.local_addr().unwrap(), own),
                 false => Vec::new(),
             };
             wanted.extend(b"hello");

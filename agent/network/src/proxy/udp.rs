@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
-use super::datagrams::{Datagrams, Own};
-use super::published::{PortFiles, Targets, told_to_finish};
+use super::published_ports::{PortFiles, Targets, told_to_finish};
+use super::udp_socket::{Datagrams, Own};
 
 /// As long as the kernel remembers an answered flow (nf_conntrack_udp_timeout_stream).
 const IDLE: Duration = Duration::from_secs(120);

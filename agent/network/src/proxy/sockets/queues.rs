@@ -17,7 +17,7 @@ use rustix::net::connect;
 use rustix::net::sockopt::{set_socket_recv_buffer_size_force, set_socket_reuseport};
 
 use super::{Place, Socket};
-use crate::proxy::{rights, steer};
+use crate::proxy::{privileges, reuseport};
 
 /// Room for questions that come at once, in bytes; the usual has it for some two hundred.
 const QUESTIONS: usize = 1 << 20;
@@ -34,7 +34,7 @@ const DISCARD: u16 = 9;
 /// # Errors
 /// Somebody else has a socket there, whatever that lets in.
 pub(super) fn open(place: Place) -> io::Result<Vec<Socket>> {
-    let owner = rights::unknown_user();
+    let owner = privileges::unknown_user();
     let listen = |joins: bool| {
         place.listen(|socket| {
             place.prepare_for_names(socket)?;
@@ -52,7 +52,7 @@ pub(super) fn open(place: Place) -> io::Result<Vec<Socket>> {
     let queues = (0..QUEUES).map(|_| listen(true)).collect::<io::Result<Vec<Socket>>>()?;
     let last = listen(true)?;
     // A kernel that can't spreads each sender's over all of them.
-    let _ = steer::by_sender(&first, place.address, QUEUES);
+    let _ = reuseport::by_sender(&first, place.address, QUEUES);
     let last_is_aside = set_aside(&last, place);
     for (bar, is_aside) in [(&first, first_is_aside), (&last, last_is_aside)] {
         match is_aside {
@@ -89,7 +89,7 @@ mod tests {
     use rustix::process::Uid;
 
     use super::*;
-    use crate::desired::Protocol;
+    use crate::model::desired::Protocol;
 
     /// At an address that only this test uses.
     fn gateway(last: u8) -> Place {

@@ -1,0 +1,217 @@
+//! Where flows can lead to, as the rules in force have it, and what is wrong with a flow by that.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::IpNet;
+
+use super::Look;
+use crate::kernel::conntrack::Flow;
+use crate::model::desired::{Desired, Network, Protocol};
+use crate::model::firewall::View;
+use crate::model::masquerade::EPHEMERAL;
+use crate::overlay::{MARK, MARK_MASK};
+
+/// Where flows can lead to.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Places {
+    /// Everything else is none of the engine's.
+    pub(super) subnets: BTreeSet<IpNet>,
+    /// The node's own address on each.
+    pub(super) gateways: BTreeSet<IpAddr>,
+    /// What takes new connections.
+    pub(super) endpoints: BTreeSet<IpAddr>,
+    /// The same, and those of services to which no rule leads.
+    pub(super) serving: BTreeSet<IpAddr>,
+    /// Containers of all nodes, as far as this one knows them.
+    pub(super) containers: BTreeSet<IpAddr>,
+    /// Those of them on this node, each with its id.
+    pub(super) own: BTreeSet<(IpAddr, String)>,
+    /// Those of them on other nodes.
+    pub(super) elsewhere: BTreeSet<IpAddr>,
+    /// Those of them on nodes that the managers have not heard of.
+    pub(super) silent: BTreeSet<IpAddr>,
+    /// As [`SourcePorts::published`](crate::model::masquerade::SourcePorts::published).
+    pub(super) published: BTreeSet<(Protocol, u16)>,
+    /// As [`SourcePorts::own`](crate::model::masquerade::SourcePorts::own).
+    pub(super) own_ports: BTreeSet<(IpAddr, u16)>,
+    /// Where published UDP ports lead to, from whatever node.
+    pub(super) ways: BTreeSet<Way>,
+    /// The other published ports, each with an endpoint.
+    pub(super) streams: BTreeSet<(u16, IpAddr)>,
+    /// Of the other nodes.
+    pub(super) marks: BTreeSet<u32>,
+}
+
+/// From a published port to an endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Way {
+    /// The node's address; none: any.
+    at: Option<IpAddr>,
+    /// The node's port, and the endpoint's.
+    ports: (u16, u16),
+    to: IpAddr,
+}
+
+impl Way {
+    /// Where it begins, and whether for IPv4.
+    fn front(&self) -> (Option<IpAddr>, u16, bool) {
+        (self.at, self.ports.0, self.to.is_ipv4())
+    }
+}
+
+impl Places {
+    pub(crate) fn of(desired: &Desired, views: &[View]) -> Self {
+        let networks = || views.iter().flat_map(|view| &view.networks);
+        let elsewhere = || views.iter().filter_map(|view| view.others.as_ref());
+        let homes = || elsewhere().flat_map(|others| &others.homes);
+        let is_silent = |node: &Ipv4Addr| {
+            let peer = desired.overlay.as_ref().and_then(|others| others.peers.get(node));
+            peer.is_some_and(|peer| peer.is_silent)
+        };
+        let silent = homes().filter(|(_, node)| is_silent(node));
+        let dual: Vec<&Network> =
+            desired.networks.iter().filter(|network| network.subnet6.is_some()).collect();
+        let both = |address: &Ipv4Addr| {
+            let second = dual.iter().find(|network| network.subnet.contains(address));
+            let second = second.and_then(|network| network.second(*address)).map(IpAddr::V6);
+            [Some(IpAddr::V4(*address)), second].into_iter().flatten()
+        };
+        let held = desired.held.iter().flat_map(both);
+        let by_id = desired.containers.iter().flat_map(|container| {
+            let addresses = container.attachments.iter().flat_map(|one| both(&one.address));
+            addresses.map(|address| (address, container.id.clone()))
+        });
+        let own = views.iter().flat_map(|view| &view.own).copied();
+        let ports = || views.iter().map(|view| &view.source_ports);
+        let (mut ways, mut streams) = (BTreeSet::new(), BTreeSet::new());
+        for service in &desired.services {
+            for port in &service.ports {
+                let (at, ports) = (port.at(), (port.published, port.target));
+                let all = service.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
+                let all = all.flat_map(both);
+                match port.protocol {
+                    Protocol::Udp => ways.extend(all.map(|to| Way { at, ports, to })),
+                    _ => streams.extend(all.map(|to| (port.published, to))),
+                }
+            }
+        }
+        let serving = desired.services.iter().flat_map(|service| &service.endpoints);
+        Self {
+            serving: serving.flat_map(|one| one.addresses.values()).flat_map(both).collect(),
+            ways,
+            streams,
+            marks: elsewhere().flat_map(|others| &others.marks).map(|(_, mark)| *mark).collect(),
+            published: ports().flat_map(|ports| &ports.published).copied().collect(),
+            own_ports: ports().flat_map(|ports| &ports.own).copied().collect(),
+            subnets: networks().map(|network| network.subnet).collect(),
+            gateways: networks().map(|network| network.gateway).collect(),
+            endpoints: views.iter().flat_map(|view| &view.endpoints).copied().collect(),
+            own: by_id.collect(),
+            elsewhere: homes().map(|(address, _)| *address).collect(),
+            containers: own.chain(held).chain(homes().map(|(address, _)| *address)).collect(),
+            silent: silent.map(|(address, _)| *address).collect(),
+        }
+    }
+
+    /// Where flows may lead to that must not any more.
+    pub(super) fn lost_since(&self, before: &Self) -> Look {
+        let has_other_ports =
+            !self.published.is_subset(&before.published) || self.own_ports != before.own_ports;
+        let fronts = |places: &Self| places.ways.iter().map(Way::front).collect::<BTreeSet<_>>();
+        let has_other_ports = has_other_ports || !fronts(self).is_subset(&fronts(before));
+        if self.subnets != before.subnets || has_other_ports || !before.marks.is_subset(&self.marks)
+        {
+            return Look::All;
+        }
+        let left = before.endpoints.difference(&self.endpoints);
+        let gone = before.containers.difference(&self.containers);
+        let lost = left.chain(gone).chain(self.silent.difference(&before.silent));
+        let closed = before.ways.difference(&self.ways).map(|way| &way.to);
+        let unpublished = self.unpublished_since(before).into_iter().map(|(_, to)| to);
+        Look::At(lost.chain(closed).copied().chain(unpublished).collect())
+    }
+
+    /// Those of [`Self::streams`] that have gone without their endpoint. One that is to stop ends its connections itself.
+    pub(super) fn unpublished_since(&self, before: &Self) -> Vec<(u16, IpAddr)> {
+        let gone = before.streams.difference(&self.streams);
+        gone.filter(|(_, to)| self.serving.contains(to)).copied().collect()
+    }
+
+    /// The node's port by which a flow was led; none: by a service's address.
+    pub(super) fn published_port(&self, flow: &Flow) -> Option<u16> {
+        let is_of_service = !self.gateways.contains(&flow.asked)
+            && self.subnets.iter().any(|one| one.contains(&flow.asked));
+        flow.ports.filter(|_| !is_of_service).map(|(port, _)| port)
+    }
+
+    /// Addresses whose containers have ended, here or elsewhere. Another may have one already.
+    pub(super) fn ended_since(&self, before: &Self) -> BTreeSet<IpAddr> {
+        let come = self.own.difference(&before.own).map(|(address, _)| address);
+        let replaced = come.filter(|address| before.elsewhere.contains(address));
+        let own = before.own.difference(&self.own).map(|(address, _)| address);
+        own.chain(replaced).chain(before.containers.difference(&self.containers)).copied().collect()
+    }
+
+    /// Whether a container's flow has left by another port than it would now. An open connection has had it first, and is
+    /// with one client.
+    pub(super) fn has_wrong_port(&self, flow: &Flow) -> bool {
+        let Some((own, left_by)) = flow.left_by else { return false };
+        let is_container = |address| self.subnets.iter().any(|subnet| subnet.contains(address));
+        if !is_container(&flow.from) || is_container(&flow.to) || !flow.is_udp && flow.is_answered {
+            return false;
+        }
+        // Its container has ended while no engine was here.
+        if flow.is_udp
+            && !self.containers.contains(&flow.from)
+            && !self.gateways.contains(&flow.from)
+        {
+            return true;
+        }
+        let protocols: &[Protocol] =
+            if flow.is_udp { &[Protocol::Udp] } else { &[Protocol::Tcp, Protocol::Sctp] };
+        let is_published = |protocol: &Protocol| self.published.contains(&(*protocol, left_by));
+        match flow.is_udp && self.own_ports.contains(&(flow.from, own)) {
+            true => left_by != own,
+            false => protocols.iter().any(is_published) || !EPHEMERAL.contains(&left_by),
+        }
+    }
+
+    /// Whether it is from a container here to one of another network, by that one's own address.
+    pub(super) fn is_between_networks(&self, flow: &Flow) -> bool {
+        let network = |address| self.subnets.iter().find(|subnet| subnet.contains(address));
+        let is_own =
+            || self.containers.contains(&flow.from) && !self.elsewhere.contains(&flow.from);
+        flow.mark & MARK_MASK != MARK
+            && network(&flow.to).is_some_and(|to| !to.contains(&flow.from))
+            && is_own()
+    }
+
+    /// Whether datagrams are led to an endpoint by a port of the node's that does not lead there.
+    pub(super) fn is_astray(&self, flow: &Flow) -> bool {
+        let Flow { asked, to, ports: Some(ports), is_udp: true, .. } = *flow else { return false };
+        let is_of_service = self.published_port(flow).is_none();
+        let leads = |at| self.ways.contains(&Way { at, ports, to });
+        self.endpoints.contains(&to) && !is_of_service && !leads(None) && !leads(Some(asked))
+    }
+
+    /// Whether datagrams go to the node itself, at one of these addresses, by a port that leads on: they have begun before it did.
+    pub(super) fn passes_by_its_way(&self, flow: &Flow, own: &BTreeSet<IpAddr>) -> bool {
+        let Flow { to, ports: Some((port, _)), is_udp: true, .. } = *flow else { return false };
+        let fronts = [None, Some(to)].map(|at| (at, port, to.is_ipv4()));
+        own.contains(&to) && self.ways.iter().any(|way| fronts.contains(&way.front()))
+    }
+
+    /// Whether a flow that was led to that address stays.
+    pub(super) fn keep(&self, address: IpAddr, is_udp: bool, is_answered: bool) -> bool {
+        if self.endpoints.contains(&address) || self.gateways.contains(&address) {
+            return true;
+        }
+        if !self.containers.contains(&address) {
+            return !self.subnets.iter().any(|subnet| subnet.contains(&address));
+        }
+        // A connection that is open ends with its container, or before; one that is asked for is answered
+        // where there is somebody.
+        !is_udp && (is_answered || !self.silent.contains(&address))
+    }
+}

@@ -1,0 +1,63 @@
+//! The node's own TCP connections: the proxy's, and those of the host's programs. No rule leads them, so to forget
+//! their flows ends none. The messages are those of linux/inet_diag.h (sock_diag(7)).
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr};
+use std::ops::Range;
+
+use netlink_sys::Socket;
+use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+
+use crate::firewall::nft::{ACKNOWLEDGE, REQUEST};
+use crate::kernel::netlink_dump::{self, DUMP, HEADER};
+use crate::model::firewall::Family;
+
+const GET: u16 = 20;
+const DESTROY: u16 = 21;
+const TCP: u8 = 6;
+/// States in which a socket may still send data: `ESTABLISHED`, `SYN_SENT`, `FIN_WAIT1`, `CLOSE_WAIT`, `LAST_ACK`, `CLOSING`.
+const SENDING: u32 = 1 << 1 | 1 << 2 | 1 << 4 | 1 << 8 | 1 << 9 | 1 << 11;
+
+/// `inet_diag_sockid`: both ends, and a number that no later socket has.
+type Id = [u8; 48];
+/// Of that, in an `inet_diag_msg`.
+const ID: Range<usize> = 4..52;
+/// Of the other end's address, in that.
+const PEER: usize = 20;
+
+/// Aborts the connections with these addresses. What has come by them can still be read.
+///
+/// # Errors
+/// The kernel can't (`CONFIG_INET_DIAG_DESTROY`).
+pub(super) fn abort(peers: &BTreeSet<IpAddr>) -> io::Result<()> {
+    if peers.is_empty() {
+        return Ok(());
+    }
+    let socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    for family in [Family::V4, Family::V6] {
+        let mut found = Vec::new();
+        netlink_dump::each(&socket, &message(GET, DUMP, family, &[0; 48]), |body| {
+            let id = body.get(ID).and_then(|id| Id::try_from(id).ok());
+            found.extend(id.filter(|id| peer(family, id).is_some_and(|one| peers.contains(&one))));
+        })?;
+        for id in found {
+            netlink_dump::remove(&socket, &message(DESTROY, ACKNOWLEDGE, family, &id))?;
+        }
+    }
+    Ok(())
+}
+
+fn peer(family: Family, id: &Id) -> Option<IpAddr> {
+    Some(match family {
+        Family::V4 => IpAddr::from(*id[PEER..].first_chunk::<4>()?),
+        Family::V6 => Ipv6Addr::from(*id[PEER..].first_chunk::<16>()?).to_canonical(),
+    })
+}
+
+/// With an `inet_diag_req_v2`.
+fn message(kind: u16, flags: u16, family: Family, id: &Id) -> Vec<u8> {
+    let body = [&[family.number(), TCP, 0, 0][..], &SENDING.to_ne_bytes(), id].concat();
+    let length = ((HEADER + body.len()) as u32).to_ne_bytes();
+    [&length[..], &kind.to_ne_bytes(), &(REQUEST | flags).to_ne_bytes(), &[0; 8], &body].concat()
+}

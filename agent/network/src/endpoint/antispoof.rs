@@ -1,0 +1,200 @@
+//! What a container may send at all: packets from its own addresses. A filter of traffic control (tc-bpf(8)) on the host's
+//! end of its link drops the rest before any protocol sees it. A firewall comes too late for that: before its rules the kernel
+//! joins fragments with those of whoever has the sender's address, and tells that one of errors in IPv6's options.
+//!
+//! Nor does a firewall keep a container from being the DHCP server of a host that asks on all of its devices: clients read and
+//! write frames themselves. So the host's questions do not get there, and no answer gets back.
+
+mod offload;
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Once;
+
+use futures_util::StreamExt;
+use nix::errno::Errno;
+use rtnetlink::packet_core::{
+    DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+};
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::tc::{
+    TcAttribute, TcBpfFlags, TcFilterBpf, TcFilterBpfOption, TcHandle, TcMessage, TcOption,
+};
+use rtnetlink::{Error, Handle};
+
+use crate::error::NetworkError;
+use crate::kernel::bpf::{
+    self, AND, IS, Instruction, LOAD_BYTE, LOAD_HALF, LOAD_HALF_BEHIND, LOAD_HEADER_LENGTH,
+    LOAD_WORD, PLAIN_IPV4,
+};
+use crate::kernel::link;
+
+/// `TC_ACT_OK` and `TC_ACT_SHOT` of linux/pkt_cls.h. The first is 0: what ends before its sender's address passes, and no
+/// protocol takes it.
+const PASS: u32 = 0;
+const DROP: u32 = 2;
+/// `TC_ACT_UNSPEC`: the next filter decides.
+const NEXT: i32 = -1;
+/// `TCA_BPF_OPS_LEN` and `TCA_BPF_OPS`.
+const PROGRAM_LENGTH: u16 = 4;
+const PROGRAM: u16 = 5;
+/// `ETH_P_ALL`.
+const ALL_PROTOCOLS: u16 = 3;
+
+/// Places in a frame (RFC 894), and what they may have.
+const ETHER_TYPE: u32 = 12;
+const IPV4: u32 = 0x0800;
+const ARP: u32 = 0x0806;
+const IPV6: u32 = 0x86dd;
+const PAYLOAD: u32 = 14;
+const IPV4_FRAGMENT: u32 = 14 + 6;
+const IPV4_PROTOCOL: u32 = 14 + 9;
+const IPV4_SOURCE: u32 = 14 + 12;
+const IPV4_DESTINATION: u32 = 14 + 16;
+const ARP_SENDER: u32 = 14 + 14;
+const IPV6_NEXT_HEADER: u32 = 14 + 6;
+const IPV6_SOURCE: u32 = 14 + 8;
+const ICMP: u32 = 1;
+const UDP: u32 = 17;
+const DHCP_CLIENT: u32 = 68;
+const ICMPV6: u32 = 58;
+/// ICMP's type and code (RFC 1191).
+const FRAGMENTATION_NEEDED: u32 = 0x0304;
+
+/// Hands the kernel an eBPF program of the type `BPF_PROG_TYPE_SCHED_CLS` (bpf(2)), which takes unsafe code.
+pub type LoadClassifier = fn(&[u64]) -> io::Result<OwnedFd>;
+
+/// Makes the filters.
+pub(crate) struct Antispoof {
+    /// What all devices share; none where the kernel does not take it.
+    offload: Option<OwnedFd>,
+}
+
+impl Antispoof {
+    pub(crate) fn new(load: LoadClassifier) -> Self {
+        let warn = |error: &io::Error| {
+            tracing::warn!(%error, "no eBPF: containers with NET_RAW can reach ports that are not published");
+        };
+        Self { offload: load(&offload::program()).inspect_err(warn).ok() }
+    }
+
+    /// Lets nothing in by a device but what is from these addresses.
+    ///
+    /// # Errors
+    /// The kernel refuses. One that has no such filters is warned of: the firewall's rules still look at senders.
+    pub(crate) async fn allow_only(
+        &self,
+        netlink: &Handle,
+        device: u32,
+        address: Ipv4Addr,
+        second: Option<Ipv6Addr>,
+    ) -> Result<(), NetworkError> {
+        static WARNED: Once = Once::new();
+        match self.add_filters(netlink, device.cast_signed(), &program(address, second)).await {
+            Err(error) if link::errno(&error) == Some(Errno::ENOENT as i32) => {
+                let words = "the kernel lacks sch_ingress or cls_bpf: containers with NET_RAW can reach other networks";
+                WARNED.call_once(|| tracing::warn!("{words}"));
+                Ok(())
+            }
+            added => added.map_err(NetworkError::netlink(format!("filter what {address} sends"))),
+        }
+    }
+
+    async fn add_filters(
+        &self,
+        netlink: &Handle,
+        device: i32,
+        program: &[Instruction],
+    ) -> Result<(), Error> {
+        let mut hooks = TcMessage::with_index(device);
+        (hooks.header.parent, hooks.header.handle) =
+            (TcHandle::CLSACT, TcHandle { major: 0xffff, minor: 0 });
+        hooks.attributes = vec![TcAttribute::Kind("clsact".to_owned())];
+        create(netlink, RouteNetlinkMessage::NewQueueDiscipline(hooks)).await?;
+        let (from, to) = ((device, TcHandle::MIN_INGRESS), (device, TcHandle::MIN_EGRESS));
+        if let Some(offload) = &self.offload {
+            let loaded = TcFilterBpfOption::ProgFd(offload.as_raw_fd().cast_unsigned());
+            add_filter(netlink, from, 1, vec![loaded]).await?;
+        }
+        add_filter(netlink, from, 2, classic(program)).await?;
+        let to_all = [(LOAD_HALF, ETHER_TYPE), (IS, IPV4), (LOAD_WORD, IPV4_DESTINATION), (IS, !0)];
+        add_filter(netlink, to, 1, classic(&bpf::first_of(&[(to_all.into(), DROP)], PASS))).await
+    }
+}
+
+fn classic(program: &[Instruction]) -> Vec<TcFilterBpfOption> {
+    let length = (program.len() as u16).to_ne_bytes().to_vec();
+    let bytes = program.iter().flat_map(|one| one.bytes()).collect();
+    let options = [(PROGRAM_LENGTH, length), (PROGRAM, bytes)];
+    options.map(|(kind, value)| TcFilterBpfOption::Other(DefaultNla::new(kind, value))).into()
+}
+
+fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
+    let of_type =
+        |kind, steps: &[bpf::Step]| [&[(LOAD_HALF, ETHER_TYPE), (IS, kind)], steps].concat();
+    // Without options, behind which a port would lie where checksums may be put. That is asked first: what ends before a port passes.
+    let plain = [(LOAD_BYTE, PAYLOAD), (IS, PLAIN_IPV4)];
+    let own =
+        [of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (IS, address.into())]), plain.into()].concat();
+    // A protocol, and two bytes of its header.
+    let begins = |protocol, at, value| {
+        let first = [
+            (LOAD_BYTE, IPV4_PROTOCOL),
+            (IS, protocol),
+            (LOAD_HALF, IPV4_FRAGMENT),
+            (AND, 0x1fff),
+            (IS, 0),
+        ];
+        let header = [(LOAD_HEADER_LENGTH, PAYLOAD), (LOAD_HALF_BEHIND, PAYLOAD + at), (IS, value)];
+        [&own[..], &first, &header].concat()
+    };
+    let mut cases = vec![
+        // It is no router. Who is told so takes it for the node's word, and sends all that is for the node in small pieces.
+        (begins(ICMP, 0, FRAGMENTATION_NEEDED), DROP),
+        (begins(UDP, 2, DHCP_CLIENT), DROP),
+        (own.clone(), PASS),
+        (of_type(ARP, &[(LOAD_WORD, ARP_SENDER), (IS, address.into())]), PASS),
+    ];
+    if let Some(second) = second {
+        let octets = second.octets();
+        let words = octets.as_chunks().0.iter().zip((IPV6_SOURCE..).step_by(4));
+        let own = words.flat_map(|(word, at)| [(LOAD_WORD, at), (IS, u32::from_be_bytes(*word))]);
+        cases.push((of_type(IPV6, &own.collect::<Vec<_>>()), PASS));
+        // Neighbours are also looked for from the link's own addresses, fe80::/10 (RFC 4861).
+        let link_local = [(LOAD_HALF, IPV6_SOURCE), (AND, 0xffc0), (IS, 0xfe80)];
+        let control = [(LOAD_BYTE, IPV6_NEXT_HEADER), (IS, ICMPV6)];
+        cases.push((of_type(IPV6, &[&link_local[..], &control].concat()), PASS));
+    }
+    bpf::first_of(&cases, DROP)
+}
+
+/// The one with the lowest `priority` is asked first.
+async fn add_filter(
+    netlink: &Handle,
+    (device, direction): (i32, u16),
+    priority: u16,
+    mut options: Vec<TcFilterBpfOption>,
+) -> Result<(), Error> {
+    options.push(TcFilterBpfOption::Flags(TcBpfFlags::DirectAction));
+    let mut filter = TcMessage::with_index(device);
+    filter.header.parent = TcHandle { major: 0xffff, minor: direction };
+    filter.header.info = TcHandle { major: priority, minor: ALL_PROTOCOLS.to_be() }.into();
+    filter.attributes = vec![
+        TcAttribute::Kind(TcFilterBpf::KIND.to_owned()),
+        TcAttribute::Options(options.into_iter().map(TcOption::Bpf).collect()),
+    ];
+    create(netlink, RouteNetlinkMessage::NewTrafficFilter(filter)).await
+}
+
+async fn create(netlink: &Handle, message: RouteNetlinkMessage) -> Result<(), Error> {
+    let mut request = NetlinkMessage::from(message);
+    request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
+    let mut answers = netlink.clone().request(request)?;
+    while let Some(answer) = answers.next().await {
+        if let NetlinkPayload::Error(error) = answer.payload {
+            return Err(Error::NetlinkError(error));
+        }
+    }
+    Ok(())
+}

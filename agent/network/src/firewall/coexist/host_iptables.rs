@@ -1,0 +1,192 @@
+//! What the engine adds to the chains that iptables has of a host: which rules, where, and how to get
+//! there from what `iptables-save` writes.
+
+use std::collections::BTreeMap;
+
+use crate::firewall::iptables::Chains;
+use crate::model::name::Names;
+
+/// A chain of the engine's own, and the built-in one of `filter` that leads to it.
+#[derive(Debug, Clone)]
+pub(super) struct Addition {
+    hook: &'static str,
+    chain: String,
+    rules: Vec<String>,
+}
+
+/// The chains are named as those of the driver for iptables, which takes them over: each finds what the
+/// other has left.
+pub(super) fn additions(names: &Names) -> Vec<Addition> {
+    let chains = Chains::new(names);
+    let veths = names.veths().replace('*', "+");
+    let (anchor, overlay) = (names.anchor(), names.overlay());
+    let passing = ["-i", "-o"].into_iter().flat_map(|way| [(way, &veths), (way, &overlay)]);
+    let passing = passing.chain([("-o", &anchor)]);
+    let led = "-m conntrack --ctstate DNAT --ctorigdstport 53";
+    let asking = ["udp", "tcp"]
+        .into_iter()
+        .map(|protocol| format!("-i {veths} -p {protocol} {led} -j ACCEPT"));
+    vec![
+        Addition {
+            hook: "FORWARD",
+            chain: chains.named("FORWARD"),
+            rules: passing.map(|(way, device)| format!("{way} {device} -j ACCEPT")).collect(),
+        },
+        // Containers ask their node for names: at port 53 of their gateways, from where they are led on.
+        Addition { hook: "INPUT", chain: chains.named("INPUT"), rules: asking.collect() },
+    ]
+}
+
+/// The text for `iptables-restore` after which all is in place, or nothing of the engine's is left; empty
+/// when it is so already.
+pub(super) fn change(additions: &[Addition], found: &str, is_wanted: bool) -> String {
+    let filter = Filter::read(found);
+    let lines: String = additions.iter().map(|one| filter.change(one, is_wanted)).collect();
+    if lines.is_empty() { lines } else { format!("*filter\n{lines}COMMIT\n") }
+}
+
+/// A host's table `filter`.
+#[derive(Debug, Default)]
+struct Filter<'a> {
+    /// What becomes of a packet that no rule is about, by the chain.
+    policies: BTreeMap<&'a str, &'a str>,
+    rules: BTreeMap<&'a str, Vec<&'a str>>,
+}
+
+impl<'a> Filter<'a> {
+    fn read(text: &'a str) -> Self {
+        let mut filter = Self::default();
+        let mut is_filter = false;
+        for line in text.lines().map(str::trim_end) {
+            if let Some(table) = line.strip_prefix('*') {
+                is_filter = table == "filter";
+            }
+            if !is_filter {
+                continue;
+            }
+            if let Some((chain, rest)) =
+                line.strip_prefix(':').and_then(|line| line.split_once(' '))
+            {
+                filter.policies.insert(chain, rest.split(' ').next().unwrap_or_default());
+            }
+            if let Some(rest) = line.strip_prefix("-A ") {
+                // A rule may count and do nothing else.
+                let (chain, rule) = rest.split_once(' ').unwrap_or((rest, ""));
+                filter.rules.entry(chain).or_default().push(rule);
+            }
+        }
+        filter
+    }
+
+    fn rules(&self, chain: &str) -> &[&'a str] {
+        self.rules.get(chain).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// The engine's rules are counted and not compared: the program writes them in its own way.
+    fn change(&self, addition: &Addition, is_wanted: bool) -> String {
+        let Addition { hook, chain, rules } = addition;
+        let jump = format!("-j {chain}");
+        let there = self.rules(hook);
+        let jumps = there.iter().filter(|rule| **rule == jump).count();
+        let is_there = self.policies.contains_key(chain.as_str());
+        let refusal = there.iter().position(|rule| refuses(rule));
+        let is_refused = refusal.is_some() || self.policies.get(hook) == Some(&"DROP");
+        let without = format!("-D {hook} {jump}\n").repeat(jumps);
+        if !(is_wanted && is_refused) {
+            let gone = if is_there { format!("-F {chain}\n-X {chain}\n") } else { String::new() };
+            return without + &gone;
+        }
+        let before = &there[..refusal.unwrap_or(there.len())];
+        let is_reached = before.iter().any(|rule| **rule == jump);
+        if is_there && self.rules(chain).len() == rules.len() && jumps == 1 && is_reached {
+            return String::new();
+        }
+        // A chain that is there is emptied by its line.
+        let mut text = format!(":{chain} - [0:0]\n");
+        text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));
+        text.push_str(&without);
+        text.push_str(&match refusal {
+            None => format!("-A {hook} {jump}\n"),
+            Some(_) => {
+                let place = before.iter().filter(|rule| **rule != jump).count() + 1;
+                format!("-I {hook} {place} {jump}\n")
+            }
+        });
+        text
+    }
+}
+
+/// Whether it refuses everything that comes by.
+fn refuses(rule: &str) -> bool {
+    rule == "-j DROP" || rule == "-j REJECT" || rule.starts_with("-j REJECT --reject-with ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DOCKER: &str = "*nat\n:PREROUTING ACCEPT [0:0]\nCOMMIT\n*filter\n:INPUT ACCEPT [0:0]\n\
+        :FORWARD DROP [5:300]\n:OUTPUT ACCEPT [0:0]\n:DOCKER-USER - [0:0]\n-A FORWARD -j DOCKER-USER\n\
+        -A FORWARD -i docker0 -j ACCEPT\nCOMMIT\n";
+    const OWN: &str = ":SHOAL-FORWARD - [0:0]\n-A SHOAL-FORWARD -i sh00+ -j ACCEPT\n\
+        -A SHOAL-FORWARD -i shoalvx-00 -j ACCEPT\n-A SHOAL-FORWARD -o sh00+ -j ACCEPT\n\
+        -A SHOAL-FORWARD -o shoalvx-00 -j ACCEPT\n-A SHOAL-FORWARD -o shoal-00 -j ACCEPT\n";
+
+    fn change_of(found: &str, is_wanted: bool) -> String {
+        change(&additions(&Names::new("")), found, is_wanted)
+    }
+
+    /// Docker's, with the engine's rules and jumps where those say.
+    fn with_own(own: &str, jumps: &str) -> String {
+        let added = DOCKER.replace(":DOCKER-USER", &format!("{own}:DOCKER-USER"));
+        added.replace("docker0 -j ACCEPT\n", &format!("docker0 -j ACCEPT\n{jumps}"))
+    }
+
+    #[test]
+    fn a_policy_that_drops_is_met_after_all_rules_of_the_host() {
+        let expected = format!("*filter\n{OWN}-A FORWARD -j SHOAL-FORWARD\nCOMMIT\n");
+        assert_eq!(change_of(DOCKER, true), expected);
+        assert_eq!(change_of(&with_own(OWN, "-A FORWARD -j SHOAL-FORWARD\n"), true), "");
+    }
+
+    #[test]
+    fn a_last_rule_that_refuses_all_is_met_before_it() {
+        let found = "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD ACCEPT [0:0]\n-A INPUT -i lo -j ACCEPT\n\
+            -A INPUT\n-A INPUT -j REJECT --reject-with icmp-host-prohibited\n-A FORWARD -j DROP\nCOMMIT\n";
+        let change = change_of(found, true);
+        assert!(change.contains("\n-I INPUT 3 -j SHOAL-INPUT\n"), "{change}");
+        assert!(change.contains("\n-I FORWARD 1 -j SHOAL-FORWARD\n"), "{change}");
+        let dns = " -i sh00+ -p udp -m conntrack --ctstate DNAT --ctorigdstport 53 -j ACCEPT\n";
+        assert!(change.contains(dns), "{change}");
+        // Behind it, it is of no use.
+        let late = found
+            .replace("-A FORWARD -j DROP\n", "-A FORWARD -j DROP\n-A FORWARD -j SHOAL-FORWARD\n");
+        let moved = "-D FORWARD -j SHOAL-FORWARD\n-I FORWARD 1 -j SHOAL-FORWARD\n";
+        assert!(change_of(&late, true).contains(moved));
+    }
+
+    #[test]
+    fn what_somebody_has_taken_away_or_doubled_is_put_right() {
+        let jump = "-A FORWARD -j SHOAL-FORWARD\n";
+        let first = OWN.lines().next().unwrap().to_owned() + "\n";
+        for harmed in [with_own(OWN, ""), with_own(&first, jump), with_own(OWN, &jump.repeat(2))] {
+            let change = change_of(&harmed, true);
+            assert!(change.starts_with(&format!("*filter\n{OWN}")), "{change}");
+            let removed = change.matches("-D FORWARD -j SHOAL-FORWARD\n").count();
+            assert_eq!(removed, harmed.matches(jump).count(), "{change}");
+            assert!(change.ends_with("-A FORWARD -j SHOAL-FORWARD\nCOMMIT\n"), "{change}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_left_where_it_is_not_needed() {
+        let whole = with_own(OWN, "-A FORWARD -j SHOAL-FORWARD\n");
+        let gone =
+            "*filter\n-D FORWARD -j SHOAL-FORWARD\n-F SHOAL-FORWARD\n-X SHOAL-FORWARD\nCOMMIT\n";
+        assert_eq!(change_of(&whole, false), gone);
+        assert_eq!(change_of(&whole.replace("FORWARD DROP", "FORWARD ACCEPT"), true), gone);
+        assert_eq!(change_of(DOCKER, false), "");
+        assert_eq!(change_of(&DOCKER.replace("FORWARD DROP", "FORWARD ACCEPT"), true), "");
+        assert_eq!(change_of("", true), "");
+    }
+}

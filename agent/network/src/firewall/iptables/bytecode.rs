@@ -1,0 +1,44 @@
+//! What iptables has no match for, as classic BPF for its `bpf` match.
+
+use crate::kernel::bpf::{
+    self, IS, IS_X, LOAD_BYTE, LOAD_HEADER_LENGTH, LOAD_WORD, LOAD_WORD_BEHIND, MOVE_TO_X,
+};
+use crate::model::firewall::Family;
+
+const ICMP_HEADER: u32 = 8;
+const IPV6_HEADER: u32 = 40;
+const ICMPV6: u32 = 58;
+
+/// Matches an ICMP error whose sender is whom the packet in it was for (RFC 792; RFC 4443, section 3).
+pub(super) fn is_own_error(family: Family) -> String {
+    let is_sender = |at| [(MOVE_TO_X, 0), (LOAD_WORD, at), (IS_X, 0)];
+    let mut program: Vec<bpf::Step> = Vec::new();
+    match family {
+        Family::V4 => {
+            let (source, destination) = (12, 16);
+            program.push((LOAD_HEADER_LENGTH, 0));
+            program.push((LOAD_WORD_BEHIND, ICMP_HEADER + destination));
+            program.extend(is_sender(source));
+        }
+        Family::V6 => {
+            let (next_header, source, destination) = (6, 8, 24);
+            program.extend([(LOAD_BYTE, next_header), (IS, ICMPV6)]);
+            for word in [0, 4, 8, 12] {
+                program.push((LOAD_WORD, IPV6_HEADER + ICMP_HEADER + destination + word));
+                program.extend(is_sender(source + word));
+            }
+        }
+    }
+    text(&bpf::first_of(&[(program, 1)], 0))
+}
+
+/// Matches a packet of IPv4 whose header has options.
+pub(super) fn has_options() -> String {
+    text(&bpf::first_of(&[(vec![(LOAD_BYTE, 0), (IS, bpf::PLAIN_IPV4)], 0)], 1))
+}
+
+fn text(program: &[bpf::Instruction]) -> String {
+    let text =
+        program.iter().map(|one| format!("{} 0 {} {}", one.operation, one.if_false, one.argument));
+    format!("{},{}", program.len(), text.collect::<Vec<_>>().join(","))
+}

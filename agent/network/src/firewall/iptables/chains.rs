@@ -1,0 +1,118 @@
+//! Tables, and the names of the engine's chains in them. They carry the instance: several agents on one
+//! machine never meet.
+
+use std::collections::hash_map::DefaultHasher;
+use std::fmt;
+use std::hash::{Hash, Hasher};
+
+use crate::model::name::Names;
+
+/// A table of iptables, in the order in which they change: no packet is let pass by the last before
+/// the first says where it may go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Table {
+    Filter,
+    Raw,
+    Mangle,
+    Nat,
+}
+
+impl Table {
+    pub(super) const ALL: [Self; 4] = [Self::Filter, Self::Raw, Self::Mangle, Self::Nat];
+
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|table| table.name() == name)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Filter => "filter",
+            Self::Raw => "raw",
+            Self::Mangle => "mangle",
+            Self::Nat => "nat",
+        }
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// The built-in chains; one of the engine's of the same name is jumped to from there.
+pub(super) const HOOKS: [&str; 5] = ["PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"];
+
+/// The most that the kernel takes for a chain's name (`XT_EXTENSION_MAXNAMELEN`, less its end).
+const LONGEST: usize = 28;
+/// What is left of it for the instance beside the longest name of [`HOOKS`].
+const PREFIX: usize = LONGEST - "-POSTROUTING".len();
+const DIGITS: usize = 11;
+
+/// The names of one engine's chains.
+#[derive(Debug, Clone)]
+pub(crate) struct Chains {
+    prefix: String,
+}
+
+impl Chains {
+    pub(crate) fn new(names: &Names) -> Self {
+        let table = names.table();
+        // Neither would `a` own the chains of `a-b`, nor `a` be `A`.
+        let is_plain = |one: u8| one.is_ascii_lowercase() || one.is_ascii_digit() || one == b'_';
+        let prefix = if table.len() <= PREFIX && table.bytes().all(is_plain) {
+            table.to_uppercase()
+        } else {
+            format!("SHOAL_{}", &hex(&table)[..PREFIX - "SHOAL_".len()])
+        };
+        Self { prefix }
+    }
+
+    /// The chain with that name.
+    pub(crate) fn named(&self, name: &str) -> String {
+        format!("{}-{name}", self.prefix)
+    }
+
+    /// The chain for a thing with a name of any length.
+    pub(super) fn of(&self, what: &str) -> String {
+        self.named(&hex(what)[..DIGITS])
+    }
+
+    pub(super) fn is_own(&self, chain: &str) -> bool {
+        chain.strip_prefix(&self.prefix).is_some_and(|rest| rest.starts_with('-'))
+    }
+
+    /// The built-in chain that one is jumped to from, if it is such.
+    pub(super) fn hook(&self, chain: &str) -> Option<&'static str> {
+        let name = chain.strip_prefix(&self.prefix)?.strip_prefix('-')?;
+        HOOKS.into_iter().find(|hook| *hook == name)
+    }
+}
+
+fn hex(what: &str) -> String {
+    let mut hasher = DefaultHasher::new();
+    what.hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_short_enough_and_nobody_elses() {
+        let instances = ["", "b", "a-b", "a", "A", "an_instance_with_a_very_long_name"];
+        let all: Vec<Chains> = instances.map(|name| Chains::new(&Names::new(name))).into();
+        for (number, own) in all.iter().enumerate() {
+            for chain in [own.named("POSTROUTING"), own.of("vip_web_0")] {
+                assert!(chain.len() <= LONGEST, "{chain}");
+                let owners: Vec<usize> =
+                    (0..all.len()).filter(|other| all[*other].is_own(&chain)).collect();
+                assert_eq!(owners, [number], "{chain}");
+            }
+        }
+        assert_eq!(all[0].hook("SHOAL-INPUT"), Some("INPUT"));
+        assert_eq!(all[0].hook(&all[0].named("NETWORKS")), None);
+        assert_eq!(all[1].named("INPUT"), "SHOAL_B-INPUT");
+    }
+}

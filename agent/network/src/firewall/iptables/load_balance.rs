@@ -1,0 +1,127 @@
+//! Rules that send new connections to a service's endpoints: by turns, or by the client's address. The
+//! nat table sees the first packet of a connection alone; the others keep their translation.
+
+use std::net::IpAddr;
+
+use crate::model::firewall::{Balanced, Family, Front};
+use crate::model::session_affinity;
+
+/// Buckets of clients at the least, as the other driver has it.
+const BUCKETS: usize = 128;
+/// The most values or ranges in one test (`XT_U32_MAXSIZE`).
+const MOST: usize = 10;
+
+/// The rules of the service's chain. One of them always matches.
+pub(super) fn rules(family: Family, balanced: &Balanced) -> Vec<String> {
+    let Balanced { front, targets, sticky, .. } = balanced;
+    // A port can only be given together with its protocol.
+    let (protocol, port) = match front {
+        Front::Vip(_) => (String::new(), None),
+        Front::Port { protocol, target, .. } => (format!("-p {protocol} "), Some(*target)),
+    };
+    let to = |matches: &str, target: IpAddr| {
+        format!("{protocol}{matches}-j DNAT --to-destination {}", destination(target, port))
+    };
+    if *sticky {
+        let chosen = by_address(family, targets).into_iter();
+        chosen.map(|(matches, target)| to(&matches, target)).collect()
+    } else {
+        let numbered = targets.iter().enumerate();
+        numbered.map(|(number, target)| to(&turn(targets.len() - number), *target)).collect()
+    }
+}
+
+fn destination(target: IpAddr, port: Option<u16>) -> String {
+    match (target, port) {
+        (IpAddr::V6(target), Some(port)) => format!("[{target}]:{port}"),
+        (target, Some(port)) => format!("{target}:{port}"),
+        (target, None) => target.to_string(),
+    }
+}
+
+/// Of what the rules before it have left, each target takes its share: with three of them every
+/// third, then every second, then all.
+fn turn(left: usize) -> String {
+    match left {
+        1 => String::new(),
+        _ => format!("-m statistic --mode nth --every {left} --packet 0 "),
+    }
+}
+
+/// A rule for each ten of the buckets that a target has, and the last target takes the rest: with
+/// three targets about ten rules instead of as many as there are buckets. A bucket is the lowest bits of
+/// the address.
+fn by_address(family: Family, targets: &[IpAddr]) -> Vec<(String, IpAddr)> {
+    let buckets = BUCKETS.max((4 * targets.len()).next_power_of_two());
+    let owners: Vec<Option<usize>> =
+        (0..buckets).map(|bucket| session_affinity::choose(bucket, targets)).collect();
+    // Where the last four bytes of the source address are (RFC 791, RFC 8200).
+    let place = match family {
+        Family::V4 => 12,
+        Family::V6 => 20,
+    };
+    let Some((last, others)) = targets.split_last() else { return Vec::new() };
+    let mut rules = Vec::new();
+    for (number, target) in others.iter().enumerate() {
+        for values in ranges(&owners, number).chunks(MOST) {
+            let values = values.join(",");
+            let matches = format!("-m u32 --u32 {place}&{:#x}={values} ", buckets - 1);
+            rules.push((matches, *target));
+        }
+    }
+    rules.push((String::new(), *last));
+    rules
+}
+
+/// The buckets that one has, as `7` or `7:9`.
+fn ranges(owners: &[Option<usize>], owner: usize) -> Vec<String> {
+    let mut ranges = Vec::new();
+    let mut first = None;
+    for (bucket, of) in owners.iter().chain([&None]).enumerate() {
+        match first {
+            None if *of == Some(owner) => first = Some(bucket),
+            Some(begin) if *of != Some(owner) => {
+                first = None;
+                ranges.push(match bucket - 1 {
+                    end if end == begin => begin.to_string(),
+                    end => format!("{begin}:{end}"),
+                });
+            }
+            _ => {}
+        }
+    }
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Which target the rules give an address with these lowest bits.
+    fn chosen(rules: &[(String, IpAddr)], bucket: usize) -> IpAddr {
+        let is_met = |matches: &str| {
+            let Some((_, values)) = matches.trim().split_once('=') else { return true };
+            values.split(',').any(|value| {
+                let (first, last) = value.split_once(':').unwrap_or((value, value));
+                (first.parse().unwrap()..=last.parse::<usize>().unwrap()).contains(&bucket)
+            })
+        };
+        rules.iter().find(|(matches, _)| is_met(matches)).unwrap().1
+    }
+
+    #[test]
+    fn each_bucket_leads_to_its_owner() {
+        for count in [1, 2, 3, 40] {
+            let targets: Vec<IpAddr> = (0..count).map(|last| [10, 1, 0, last].into()).collect();
+            let rules = by_address(Family::V4, &targets);
+            let buckets = if count == 40 { 256 } else { 128 };
+            for bucket in 0..buckets {
+                let owner = targets[session_affinity::choose(bucket, &targets).unwrap()];
+                assert_eq!(chosen(&rules, bucket), owner, "bucket {bucket} of {count} targets");
+            }
+            let mask = format!("12&{:#x}=", buckets - 1);
+            let (_, others) = rules.split_last().unwrap();
+            assert!(others.iter().all(|(matches, _)| matches.contains(&mask)), "{rules:?}");
+        }
+    }
+}

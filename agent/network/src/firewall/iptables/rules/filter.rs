@@ -1,0 +1,412 @@
+//! Who may send what to whom: the rules that let packets pass, or not.
+
+use super::{SENT_BY_A_PROGRAM, Writer};
+use crate::firewall::iptables::bytecode;
+use crate::firewall::iptables::chains::Table;
+use crate::model::desired::Protocol;
+use crate::model::firewall::{Device, Family, Others, Range};
+use crate::model::masquerade::AGREED;
+use crate::model::name::sender;
+use crate::overlay;
+
+/// A segment that neither begins a connection nor refuses one.
+const NO_HANDSHAKE: &str = "-p tcp -m tcp --tcp-flags SYN,RST NONE";
+
+impl Writer<'_> {
+    /// Where no network has IPv6, containers and other nodes send none: not by the addresses that each link has for itself
+    /// either, which the host answers at.
+    pub(super) fn no_ipv6(&mut self) {
+        for device in [self.veths(), self.names.overlay()] {
+            self.add(Table::Raw, "PREROUTING", format!("-i {device} -j DROP"));
+        }
+    }
+
+    /// An ICMP error speaks of a connection, and is taken for a part of it: a container's only of one that it has
+    /// itself. Others would carry data out of internal networks, and end or slow down what is not theirs.
+    pub(super) fn strange_errors(&mut self) {
+        let (veths, errors) = (self.veths(), self.chains.named("ERRORS"));
+        // Not by ICMP's name: `-p` stops at an Authentication Header, and conntrack does not.
+        for protocol in ["tcp", "udp"] {
+            self.add(Table::Filter, "ERRORS", format!("-p {protocol} -j RETURN"));
+        }
+        for chain in ["INPUT", "FORWARD"] {
+            let rule = format!("-i {veths} -m conntrack --ctstate RELATED -j {errors}");
+            self.add(Table::Filter, chain, rule);
+        }
+        let own = bytecode::is_own_error(self.view.family);
+        self.add(Table::Filter, "ERRORS", format!("-m bpf --bytecode \"{own}\" -j RETURN"));
+        self.add(Table::Filter, "ERRORS", "-j DROP".to_owned());
+    }
+
+    /// Gateways answer their own network alone, and an internal network has nothing of the node's but
+    /// names.
+    pub(super) fn input(&mut self) {
+        let gateways = self.chains.named("GATEWAYS");
+        if self.view.family == Family::V4 {
+            self.wraps_nothing();
+            if let Some(others) = &self.view.others {
+                self.nodes_alone(others);
+            }
+        }
+        if self.view.others.is_some() {
+            // The way between nodes is for containers. Nodes try it by echoes, and by connections that may be refused.
+            let (device, icmp) = (self.names.overlay(), self.icmp());
+            let begun = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
+            let reset = format!("-i {device} -p tcp {begun} -j REJECT --reject-with tcp-reset");
+            self.add(Table::Filter, "INPUT", reset);
+            self.add(Table::Filter, "INPUT", format!("-i {device} ! -p {icmp} {begun} -j DROP"));
+        }
+        let veths = self.veths();
+        let troubles: &[&str] = match self.view.family {
+            Family::V4 => &["-p icmp -m icmp --icmp-type 3", "-p icmp -m icmp --icmp-type 5"],
+            Family::V6 => &["-p ipv6-icmp -m icmp6 --icmpv6-type 2"],
+        };
+        for trouble in troubles {
+            // They speak of what is no connection of anybody's: of packets between nodes.
+            let state = "-m conntrack --ctstate INVALID,UNTRACKED -j DROP";
+            self.add(Table::Filter, "INPUT", format!("-i {veths} {trouble} {state}"));
+        }
+        // A broadcast would be led by no rule, and be passed on by the proxy as the node's own.
+        let to_all = format!("-i {veths} -p udp -m addrtype ! --dst-type LOCAL -j DROP");
+        self.add(Table::Filter, "INPUT", to_all);
+        self.not_led();
+        self.moved_ports();
+        if self.view.family == Family::V6 {
+            // Router and neighbour solicitations and advertisements: IPv6 asks with multicast packets
+            // from the containers' own addresses who has one (RFC 4861).
+            for kind in [133, 135, 136] {
+                let rule = format!("-p ipv6-icmp -m icmp6 --icmpv6-type {kind} -j RETURN");
+                self.add(Table::Filter, "INPUT", rule);
+            }
+            // There is nothing else on the link to a container.
+            let veths = self.veths();
+            for nobody in ["::/128", "fe80::/10"] {
+                self.add(Table::Filter, "INPUT", format!("-s {nobody} -i {veths} -j DROP"));
+            }
+        }
+        for address in &self.view.crowding {
+            let rule = format!("-s {address} -m conntrack --ctstate NEW -j DROP");
+            self.add(Table::Filter, "INPUT", rule);
+        }
+        self.each(Table::Filter, "INPUT", |network| {
+            format!("-d {} -j {gateways}", network.gateway)
+        });
+        let enclosed = self.chains.named("ENCLOSED");
+        let view = self.view;
+        for Range { subnet, .. } in view.networks.iter().filter(|network| network.internal) {
+            self.add(Table::Filter, "INPUT", format!("-s {subnet} -j {enclosed}"));
+        }
+        if view.networks.iter().any(|network| network.internal) {
+            let echo = match view.family {
+                Family::V4 => "-p icmp -m icmp --icmp-type 8",
+                Family::V6 => "-p ipv6-icmp -m icmp6 --icmpv6-type 128",
+            };
+            let established = "-m conntrack --ctstate RELATED,ESTABLISHED";
+            for rule in [established, echo].map(|what| format!("{what} -j RETURN")) {
+                self.add(Table::Filter, "ENCLOSED", rule);
+            }
+            self.add(Table::Filter, "ENCLOSED", "-j DROP".to_owned());
+        }
+        self.add(Table::Filter, "GATEWAYS", "-i lo -j RETURN".to_owned());
+        self.each(Table::Filter, "GATEWAYS", |Range { subnet, gateway, .. }| {
+            format!("! -s {subnet} -d {gateway} -j DROP")
+        });
+        self.questions();
+    }
+
+    /// What is invalid is not translated either, and would come to the proxy.
+    fn not_led(&mut self) {
+        let invalid =
+            format!("! -i lo -m conntrack --ctstate INVALID -j {}", self.chains.named("NOT-LED"));
+        self.add(Table::Filter, "INPUT", invalid);
+        self.add(
+            Table::Filter,
+            "NOT-LED",
+            "-p tcp -m tcp --tcp-flags SYN NONE -j RETURN".to_owned(),
+        );
+        for (protocol, port) in self.view.led_ports() {
+            self.add(
+                Table::Filter,
+                "NOT-LED",
+                format!("-p {protocol} -m {protocol} --dport {port} -j DROP"),
+            );
+        }
+    }
+
+    /// A program's flow that meets another is moved to any port. At a published one it would get what a client sends there.
+    fn moved_ports(&mut self) {
+        let (ports, moved) = (self.view.led_ports(), self.chains.named("MOVED"));
+        if !ports.is_empty() {
+            let reply = "-m conntrack --ctstate SNAT --ctdir REPLY";
+            self.add(Table::Filter, "INPUT", format!("{reply} -j {moved}"));
+        }
+        for (protocol, port) in ports {
+            let rule = format!("-p {protocol} -m conntrack --ctrepldstport {port} -j DROP");
+            self.add(Table::Filter, "MOVED", rule);
+        }
+    }
+
+    /// Conntrack reads past IPv6's Authentication Header (RFC 4302), and rules do not: such a packet would begin a flow that none has seen.
+    pub(super) fn authenticated(&mut self) {
+        for which in
+            [format!("-i {} -p 51", self.veths()), "-p 51 -m addrtype --dst-type LOCAL".into()]
+        {
+            self.add(Table::Raw, "PREROUTING", format!("{which} -j CT --notrack"));
+        }
+    }
+
+    /// Names are answered whatever else the host lets in, and by nobody but the node.
+    fn questions(&mut self) {
+        let led = "-m conntrack --ctstate DNAT -j ACCEPT";
+        self.add(Table::Filter, "GATEWAYS", led.to_owned());
+        let view = self.view;
+        let refusal = match view.family {
+            Family::V4 => "icmp-port-unreachable",
+            Family::V6 => "icmp6-port-unreachable",
+        };
+        for Range { gateway, .. } in view.networks.iter().filter(|one| one.dns.is_none()) {
+            for protocol in ["udp", "tcp"] {
+                let asked = format!("-d {gateway} -p {protocol} -m {protocol} --dport 53");
+                let rule = format!("{asked} -j REJECT --reject-with {refusal}");
+                self.add(Table::Filter, "GATEWAYS", rule);
+            }
+        }
+    }
+
+    /// A published port that leads nowhere refuses clients as one that is closed; the proxy has it open, so that nobody
+    /// takes it. What they have open already goes on.
+    pub(super) fn idle_ports(&mut self) {
+        let view = self.view;
+        let unreachable = match view.family {
+            Family::V4 => "icmp-port-unreachable",
+            Family::V6 => "icmp6-port-unreachable",
+        };
+        for (protocol, port, at) in &view.refused {
+            let at = at.map(|at| format!("-d {at} ")).unwrap_or_default();
+            let (first, refusal) = match protocol {
+                Protocol::Tcp => ("--tcp-flags FIN,SYN,RST,ACK SYN ", "tcp-reset"),
+                Protocol::Udp | Protocol::Sctp => ("", unreachable),
+            };
+            let asks = format!("{at}-p {protocol} -m {protocol} --dport {port} {first}");
+            let rule = format!("{asks}-j REJECT --reject-with {refusal}");
+            self.add(Table::Filter, "INPUT", rule);
+        }
+    }
+
+    /// What is wrapped for another node is believed there, at each of its addresses and whether this one has
+    /// anything to send it or not: only the kernel of a node wraps, never who sends by it.
+    fn wraps_nothing(&mut self) {
+        let (veths, inside) = (self.veths(), self.chains.named("INSIDE"));
+        let wrapped = format!("-p udp -m udp --dport {}", overlay::PORT);
+        // Answers of containers elsewhere leave under this node's address, and may get that port only here.
+        let elsewhere = self.view.others.as_ref().map(|_| self.names.overlay());
+        // The port can still change after the rules, where the checksum is put in its place.
+        let ([flags, vni], udp) = (overlay::HEADER, "0x0>>0x16&0x3c@");
+        let begins_so = format!("-p udp -m u32 --u32 \"{udp}0x8={flags:#x}&&{udp}0xc={vni:#x}\"");
+        for from in [veths].into_iter().chain(elsewhere) {
+            for known in [&wrapped, &begins_so] {
+                self.add(Table::Filter, "FORWARD", format!("-i {from} {known} -j {inside}"));
+            }
+        }
+        self.forges_nothing();
+    }
+
+    /// The same of programs on this node.
+    pub(super) fn forges_nothing(&mut self) {
+        let wrapped = format!("-p udp -m udp --dport {}", overlay::PORT);
+        let forged =
+            format!("{SENT_BY_A_PROGRAM} -m mark ! --mark {:#x} -j DROP", overlay::WRAPPED);
+        self.add(Table::Raw, "OUTPUT", format!("! -o lo {wrapped} {forged}"));
+    }
+
+    /// Nobody but the nodes sends what is between nodes.
+    fn nodes_alone(&mut self, others: &Others) {
+        let nodes = self.chains.named("NODES");
+        let rule = format!("-p udp -m udp --dport {} -j {nodes}", overlay::PORT);
+        self.add(Table::Filter, "INPUT", rule);
+        for (peer, _) in others.marks.iter().filter(|_| others.are_heard) {
+            self.add(Table::Filter, "NODES", format!("-s {peer} -j RETURN"));
+        }
+        self.add(Table::Filter, "NODES", "-j DROP".to_owned());
+        // Packets that hold others are not tracked: those in them are.
+        if others.marks.is_empty() {
+            return;
+        }
+        let wrapped = self.chains.named("WRAPPED");
+        let rule = format!("-p udp -m udp --dport {}", overlay::PORT);
+        // No node sends those. A container does by a checksum on the header's length, and the rules there have seen other ports.
+        let options = format!("{rule} -m bpf --bytecode \"{}\" -j DROP", bytecode::has_options());
+        self.add(Table::Raw, "PREROUTING", options);
+        let into = format!("{rule} -m addrtype --dst-type LOCAL -j CT --notrack");
+        self.add(Table::Raw, "PREROUTING", into);
+        self.add(Table::Raw, "OUTPUT", format!("{rule} -j {wrapped}"));
+        for (peer, _) in &others.marks {
+            self.add(Table::Raw, "WRAPPED", format!("-d {peer} -j CT --notrack"));
+        }
+        let relayed = self.chains.named("RELAYED");
+        self.add(Table::Filter, "FORWARD", format!("{rule} -j {relayed}"));
+        for (peer, _) in &others.marks {
+            self.add(Table::Filter, "RELAYED", format!("-s {peer} -j RETURN"));
+        }
+        for (peer, _) in &others.marks {
+            self.add(Table::Filter, "RELAYED", format!("-d {peer} -j DROP"));
+        }
+    }
+
+    /// What is of one network passes, and what goes out of one, and nothing between two.
+    pub(super) fn forward(&mut self) {
+        let networks = self.chains.named("NETWORKS");
+        let (anchor, device) = (self.names.anchor(), self.names.overlay());
+        let unreachable = match self.view.family {
+            Family::V4 => "icmp-host-unreachable",
+            Family::V6 => "icmp6-addr-unreachable",
+        };
+        if self.view.others.is_some() {
+            // This node is no other's router to anything but containers.
+            let begun = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
+            let inside = self.chains.named("INSIDE");
+            self.add(Table::Filter, "FORWARD", format!("-i {device} {begun} -j {inside}"));
+        }
+        self.each(Table::Filter, "INSIDE", |one| format!("-d {} -j RETURN", one.subnet));
+        self.add(Table::Filter, "INSIDE", "-j DROP".to_owned());
+        self.each(Table::Filter, "FORWARD", |one| format!("-s {} -j {networks}", one.subnet));
+        self.each(Table::Filter, "FORWARD", |one| format!("-d {} -j {networks}", one.subnet));
+        // Answers pass every firewall, so nobody may choose whom he answers by a first packet that he has forged.
+        let answer = "-m conntrack --ctstate DNAT --ctdir REPLY";
+        let begins = format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN {answer} -j DROP");
+        self.add(Table::Filter, "NETWORKS", begins);
+        self.handshake();
+        let established = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
+        self.add(Table::Filter, "NETWORKS", established.to_owned());
+        // They have most of the connections that the host can keep in mind.
+        for address in &self.view.crowding {
+            self.add(Table::Filter, "NETWORKS", format!("-s {address} -j DROP"));
+            self.add(Table::Filter, "NETWORKS", format!("-d {address} -j DROP"));
+        }
+        self.add(Table::Filter, "NETWORKS", "-m addrtype --src-type LOCAL -j DROP".to_owned());
+        if let Some(others) = &self.view.others {
+            self.add(Table::Filter, "NETWORKS", format!("-i {device} -o {device} -j DROP"));
+            self.passed_by(others);
+        }
+        let reset = format!("-o {anchor} -p tcp -j REJECT --reject-with tcp-reset");
+        self.add(Table::Filter, "NETWORKS", reset);
+        let refusal = format!("-o {anchor} -j REJECT --reject-with {unreachable}");
+        self.add(Table::Filter, "NETWORKS", refusal);
+        for Range { subnet, .. } in self.view.networks.iter().filter(|network| network.internal) {
+            self.add(Table::Filter, "NETWORKS", format!("-s {subnet} ! -d {subnet} -j DROP"));
+        }
+        let (first, last) = self.view.source_ports.possible.clone().into_inner();
+        let led = format!("-m conntrack --ctstate DNAT --ctorigdstport {first}:{last}");
+        self.add(
+            Table::Filter,
+            "NETWORKS",
+            format!("{NO_HANDSHAKE} {led} -j REJECT --reject-with tcp-reset"),
+        );
+        let rules: [fn(&Range) -> String; 3] = [
+            |one| format!("-d {} -m conntrack --ctstate DNAT -j ACCEPT", one.subnet),
+            |one| format!("-s {} -d {} -j ACCEPT", one.subnet, one.subnet),
+            |one| format!("-d {} -j DROP", one.subnet),
+        ];
+        rules.iter().for_each(|rule| self.each(Table::Filter, "NETWORKS", rule));
+        // A network's routes to other nodes are there before its rules.
+        self.add(Table::Filter, "NETWORKS", format!("-o {device} -j DROP"));
+        // Only what is from containers is left.
+        self.add(
+            Table::Filter,
+            "NETWORKS",
+            "-m conntrack --ctstate INVALID,UNTRACKED -j DROP".to_owned(),
+        );
+        let midway =
+            format!("{NO_HANDSHAKE} -m conntrack --ctstate NEW -j REJECT --reject-with tcp-reset");
+        self.add(Table::Filter, "NETWORKS", midway);
+        // What has no ports would take all that its peer sends so to the node.
+        for protocol in ["tcp", "udp", "sctp", self.icmp()] {
+            self.add(Table::Filter, "NETWORKS", format!("-p {protocol} -j ACCEPT"));
+        }
+        self.add(Table::Filter, "NETWORKS", "-j DROP".to_owned());
+    }
+
+    /// A connection that leaves carries nothing until its server has agreed, which a label notes: that may take it for another's.
+    fn handshake(&mut self) {
+        let early = "-m conntrack --ctstate SNAT ! --ctstatus ASSURED";
+        let rule = format!("-p tcp {early} -j {}", self.chains.named("HANDSHAKE"));
+        self.add(Table::Filter, "NETWORKS", rule);
+        self.each(Table::Filter, "HANDSHAKE", |one| {
+            format!("-m conntrack --ctreplsrc {} -j RETURN", one.subnet)
+        });
+        let agreed = format!("-m connlabel --label {AGREED}");
+        let answer = "-p tcp -m tcp --tcp-flags SYN,ACK SYN,ACK -m conntrack --ctdir REPLY";
+        for rule in [
+            &format!("{answer} {agreed} --set"),
+            &agreed,
+            "-p tcp -m tcp ! --tcp-flags SYN,RST NONE",
+        ] {
+            self.add(Table::Filter, "HANDSHAKE", format!("{rule} -j RETURN"));
+        }
+        let bare = "-p tcp -m tcp --tcp-flags FIN,PSH,URG NONE -m length --length 0:100";
+        self.add(
+            Table::Filter,
+            "HANDSHAKE",
+            format!("{bare} -m conntrack --ctdir REPLY -j RETURN"),
+        );
+        self.add(Table::Filter, "HANDSHAKE", "-j DROP".to_owned());
+    }
+
+    /// What another node may have let pass: what is of one network, what its own programs send, and what a published port
+    /// leads to.
+    fn passed_by(&mut self, others: &Others) {
+        let (device, anchor) = (self.names.overlay(), self.names.anchor());
+        let passed = self.chains.named("PASSED");
+        self.add(Table::Filter, "NETWORKS", format!("-i {device} ! -o {anchor} -j {passed}"));
+        for (node, newcomer) in &others.unheard {
+            let rule = format!("-d {newcomer} -m mac --mac-source {} -j DROP", sender(*node));
+            self.add(Table::Filter, "PASSED", rule);
+        }
+        self.each(Table::Filter, "PASSED", |Range { subnet, .. }| {
+            format!("-s {subnet} -d {subnet} -j ACCEPT")
+        });
+        let view = self.view;
+        for (at, protocol, port) in &view.targets {
+            let rule = format!("-d {at} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");
+            self.add(Table::Filter, "PASSED", rule);
+        }
+        for (peer, _) in others.marks.iter().filter(|_| view.family == Family::V4) {
+            self.add(Table::Filter, "PASSED", format!("-s {peer} -j ACCEPT"));
+        }
+        self.add(Table::Filter, "PASSED", "-j DROP".to_owned());
+    }
+
+    /// Nothing passes between devices that forwarded nothing before there were containers, but what stays on a bridge:
+    /// that comes by here too, where the host has its frames filtered (br_netfilter).
+    pub(super) fn strangers(&mut self) {
+        let between = self.chains.named("BETWEEN");
+        let view = self.view;
+        for Device { name, .. } in view.closed.iter().filter(|device| device.is_bridge) {
+            self.add(Table::Filter, "FORWARD", format!("-i {name} -o {name} -j RETURN"));
+        }
+        for Device { name, .. } in &view.closed {
+            self.add(Table::Filter, "FORWARD", format!("-i {name} -j {between}"));
+            self.add(Table::Filter, "BETWEEN", format!("-o {name} -j DROP"));
+        }
+    }
+
+    /// A container sends from its own addresses alone. IPv6 has no rp_filter, and a host may have a loose
+    /// one for all of its devices.
+    pub(super) fn own_senders(&mut self) {
+        let (senders, veths) = (self.chains.named("SENDERS"), self.veths());
+        self.add(Table::Raw, "PREROUTING", format!("-i {veths} -j {senders}"));
+        let of_the_link: &[&str] = match self.view.family {
+            // For DHCP the kernel finds a way to such a sender.
+            Family::V4 => &["-s 0.0.0.0/8 -j DROP"],
+            Family::V6 => &["-s ::/128 -j RETURN", "-s fe80::/10 -j RETURN"],
+        };
+        for rule in of_the_link.iter().chain(&["-m rpfilter --invert -j DROP"]) {
+            self.add(Table::Raw, "SENDERS", (*rule).to_owned());
+        }
+        // Nor does a neighbour of the node send from a container's.
+        let forged = self.chains.named("FORGED");
+        self.add(Table::Raw, "PREROUTING", format!("! -i {veths} -j {forged}"));
+        self.add(Table::Raw, "FORGED", format!("-i {} -j RETURN", self.names.overlay()));
+        self.each(Table::Raw, "FORGED", |one| format!("-s {} -j {senders}", one.subnet));
+    }
+}

@@ -1,0 +1,213 @@
+//! Where packets go, and under which address: translations, and the marks that lead replies back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::{SENT_BY_A_PROGRAM, Writer};
+use crate::firewall::iptables::chains::Table;
+use crate::firewall::iptables::load_balance;
+use crate::model::desired::Protocol;
+use crate::model::firewall::{Family, Front, Others, Range};
+use crate::model::masquerade::SourcePorts;
+use crate::model::name::sender;
+use crate::overlay;
+
+impl Writer<'_> {
+    /// Connections from where this node has no way to by itself are marked with the one that they came by, and their
+    /// replies go back by it; the mark must not go on to the outer packet, which would follow it too. Those of each
+    /// node are a zone: a client may use one port of its own for connections by two.
+    pub(super) fn marks(&mut self) {
+        let Some(others) = &self.view.others else { return };
+        let (device, arriving) = (self.names.overlay(), self.chains.named("ARRIVING"));
+        if !others.marks.is_empty() {
+            let arrive = format!("-i {device} -m conntrack --ctstate NEW -m rpfilter --invert");
+            self.add(Table::Mangle, "PREROUTING", format!("{arrive} -j {arriving}"));
+            let apart = self.chains.named("APART");
+            self.add(Table::Raw, "PREROUTING", format!("-i {device} -j {apart}"));
+            for Range { subnet, .. } in self.view.networks.iter().filter(|one| one.is_shared) {
+                self.add(Table::Raw, "APART", format!("-s {subnet} -j RETURN"));
+            }
+        }
+        for (peer, mark) in &others.marks {
+            let mac = sender(*peer);
+            let sender = format!("-m mac --mac-source {mac}");
+            let rule = format!("{sender} -j CONNMARK --set-mark {mark:#x}");
+            self.add(Table::Mangle, "ARRIVING", rule);
+            let zone = format!("{sender} -j CT --zone-orig {}", overlay::zone(*mark));
+            self.add(Table::Raw, "APART", zone);
+        }
+        let (mark, mask) = (overlay::MARK, overlay::MARK_MASK);
+        if !others.marks.is_empty() {
+            // It would be answered to whatever host it names.
+            let unknown = format!("-m connmark ! --mark {mark:#x}/{mask:#x} -j DROP");
+            self.add(Table::Mangle, "ARRIVING", unknown);
+        }
+        let back = format!("-m connmark --mark {mark:#x}/{mask:#x} -j CONNMARK --restore-mark");
+        let marked = format!("-m conntrack --ctdir REPLY -m connmark --mark {mark:#x}/{mask:#x}");
+        // What has come by a node is answered here, and not by a node.
+        self.add(Table::Mangle, "PREROUTING", format!("-i {device} {marked} -j DROP"));
+        let reply = format!("! -i {device} -m conntrack --ctdir REPLY {back}");
+        self.add(Table::Mangle, "PREROUTING", reply);
+        if self.view.family == Family::V4 {
+            // A node that tries the way is answered by the same.
+            let answer = format!("-p icmp -m icmp --icmp-type 0 -m conntrack --ctdir REPLY {back}");
+            self.add(Table::Mangle, "OUTPUT", answer);
+        }
+        self.add(Table::Mangle, "POSTROUTING", format!("-o {device} -j MARK --set-mark 0x0"));
+        let wrapped =
+            format!("-o {device} {SENT_BY_A_PROGRAM} -j MARK --set-mark {:#x}", overlay::WRAPPED);
+        self.add(Table::Mangle, "POSTROUTING", wrapped);
+    }
+
+    /// A gateway's port for names, and the services' addresses: each network's have a chain, for its own
+    /// containers and for the node.
+    pub(super) fn names_and_services(&mut self) {
+        for Range { subnet, gateway, dns, .. } in &self.view.networks {
+            let Some(port) = dns else { continue };
+            let to = match gateway {
+                IpAddr::V4(gateway) => format!("{gateway}:{port}"),
+                IpAddr::V6(gateway) => format!("[{gateway}]:{port}"),
+            };
+            for protocol in ["udp", "tcp"] {
+                let ask =
+                    format!("-s {subnet} -d {gateway} -p {protocol} -m {protocol} --dport 53");
+                self.add(Table::Nat, "PREROUTING", format!("{ask} -j DNAT --to-destination {to}"));
+            }
+        }
+        let mut of_network = BTreeMap::<usize, String>::new();
+        let mut elsewhere = Vec::new();
+        for balanced in &self.view.balanced {
+            let Front::Vip(vip) = balanced.front else { continue };
+            let lead = format!("-d {vip} -j {}", self.chains.of(&balanced.name));
+            match self.view.networks.iter().position(|network| network.subnet.contains(&vip)) {
+                Some(index) => {
+                    let network = format!("network {}", self.view.networks[index].subnet);
+                    of_network.insert(index, self.add_of(Table::Nat, &network, lead));
+                }
+                None => elsewhere.push(lead),
+            }
+        }
+        for (index, chain) in &of_network {
+            let subnet = self.view.networks[*index].subnet;
+            self.add(Table::Nat, "PREROUTING", format!("-s {subnet} -d {subnet} -j {chain}"));
+            self.add(Table::Nat, "OUTPUT", format!("-d {subnet} -j {chain}"));
+        }
+        elsewhere.into_iter().for_each(|lead| self.add(Table::Nat, "OUTPUT", lead));
+        for balanced in &self.view.balanced {
+            for rule in load_balance::rules(self.view.family, balanced) {
+                self.add_of(Table::Nat, &balanced.name, rule);
+            }
+        }
+    }
+
+    /// Ports of the node; first those of one address.
+    pub(super) fn ports(&mut self) {
+        let mut rules = BTreeMap::<bool, Vec<String>>::new();
+        for balanced in &self.view.balanced {
+            let Front::Port { address, protocol, published, .. } = balanced.front else { continue };
+            let at = address.map(|address| format!("-d {address} ")).unwrap_or_default();
+            let ask = format!("{at}-p {protocol} -m {protocol} --dport {published}");
+            let rule = format!("{ask} -j {}", self.chains.of(&balanced.name));
+            rules.entry(address.is_none()).or_default().push(rule);
+        }
+        if !rules.is_empty() {
+            let ports = self.chains.named("PORTS");
+            let local = format!("-m addrtype --dst-type LOCAL -j {ports}");
+            self.add(Table::Nat, "PREROUTING", local);
+        }
+        rules.into_values().flatten().for_each(|rule| self.add(Table::Nat, "PORTS", rule));
+    }
+
+    /// Whose address a connection has that leaves this node, or comes back to where it came from.
+    pub(super) fn senders(&mut self) {
+        let (itself, leaving) = (self.chains.named("ITSELF"), self.chains.named("LEAVING"));
+        // Who calls its own service and gets itself is given the gateway as its caller.
+        let view = self.view;
+        let targets: BTreeSet<&IpAddr> =
+            view.balanced.iter().flat_map(|one| &one.targets).collect();
+        let own = view.own.iter().filter(|address| targets.contains(address));
+        for address in own {
+            let network = view.networks.iter().find(|network| network.subnet.contains(address));
+            let Some(Range { gateway, .. }) = network else { continue };
+            let rule = format!("-s {address} -d {address} -j SNAT --to-source {gateway}");
+            self.add(Table::Nat, "ITSELF", rule);
+        }
+        if self.rules.tables.get(&Table::Nat).is_some_and(|nat| nat.contains_key(&itself)) {
+            self.each(Table::Nat, "POSTROUTING", |Range { subnet, .. }| {
+                format!("-s {subnet} -d {subnet} -m conntrack --ctstate DNAT -j {itself}")
+            });
+        }
+        self.each(Table::Nat, "POSTROUTING", |one| format!("-s {} -j {leaving}", one.subnet));
+        self.each(Table::Nat, "LEAVING", |one| format!("-d {} -j RETURN", one.subnet));
+        // A program of the node's could have its own flows meet, and the kernel move one to any port.
+        self.add(Table::Nat, "LEAVING", format!("{SENT_BY_A_PROGRAM} -j RETURN"));
+        self.source_ports();
+        self.of_programs();
+        if let Some(others) = &view.others
+            && view.family == Family::V4
+        {
+            self.by_a_detour(others);
+        }
+    }
+
+    /// Flows of the node's programs to a service's address, and those that can meet them, are moved to no port that the host serves at.
+    fn of_programs(&mut self) {
+        let (veths, programs) = (self.veths(), self.chains.named("PROGRAMS"));
+        self.add(
+            Table::Nat,
+            "POSTROUTING",
+            format!("-o {veths} {SENT_BY_A_PROGRAM} -j {programs}"),
+        );
+        let (first, last) = self.view.source_ports.possible.clone().into_inner();
+        for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
+            let among = format!("-m conntrack --ctorigsrcport {first}:{last}");
+            for which in ["-m conntrack --ctstate DNAT", &among] {
+                let rule = format!("-p {protocol} {which} -j SNAT --to-source :{first}-{last}");
+                self.add(Table::Nat, "PROGRAMS", rule);
+            }
+        }
+    }
+
+    /// The port that a connection leaves by.
+    fn source_ports(&mut self) {
+        let SourcePorts { range, own, .. } = &self.view.source_ports;
+        let mut chains = BTreeMap::new();
+        for (address, port) in own {
+            let rule = format!("-p udp -m udp --sport {port} -j MASQUERADE --to-ports {port}");
+            chains.insert(address, self.add_of(Table::Nat, &format!("sender {address}"), rule));
+        }
+        let own = chains.iter().map(|(address, chain)| format!("-s {address} -p udp -j {chain}"));
+        let others = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(|protocol| {
+            format!("-p {protocol} -j MASQUERADE --to-ports {}-{}", range.start(), range.end())
+        });
+        for rule in own.chain(others).chain(["-j MASQUERADE".to_owned()]) {
+            self.add(Table::Nat, "LEAVING", rule);
+        }
+    }
+
+    /// A node that asks this one for what runs there itself would take the reply as its own: it sees
+    /// this one as its caller. Of its addresses others know one: its programs are seen by that, and the containers
+    /// of its own network, whose addresses others have there.
+    fn by_a_detour(&mut self, others: &Others) {
+        let mut nodes = BTreeMap::new();
+        for (address, node) in &others.homes {
+            let rule = format!("-d {address} -j SNAT --to-source {}", others.own);
+            nodes.insert(node, self.add_of(Table::Nat, &format!("node {node}"), rule));
+        }
+        let device = self.names.overlay();
+        for (node, chain) in nodes {
+            self.add(Table::Nat, "POSTROUTING", format!("-s {node} -o {device} -j {chain}"));
+        }
+        let own = format!("-m addrtype --src-type LOCAL -j SNAT --to-source {}", others.own);
+        self.add(Table::Nat, "POSTROUTING", format!("-o {device} {own}"));
+        let (first, last) = self.view.source_ports.possible.clone().into_inner();
+        for Range { subnet, .. } in self.view.networks.iter().filter(|one| !one.is_shared) {
+            let (from, to) = (format!("-s {subnet} -o {device}"), others.own);
+            for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
+                let rule = format!("{from} -p {protocol} -j SNAT --to-source {to}:{first}-{last}");
+                self.add(Table::Nat, "POSTROUTING", rule);
+            }
+            self.add(Table::Nat, "POSTROUTING", format!("{from} -j SNAT --to-source {to}"));
+        }
+    }
+}

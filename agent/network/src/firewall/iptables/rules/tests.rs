@@ -1,0 +1,266 @@
+//! Each file under `golden/` is the whole text for the state that its test builds, and can be given
+//! to `iptables-restore --noflush` (`ip6tables-restore` for the last) as it is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use super::super::restore_script;
+use super::super::save_parser::Listing;
+use super::*;
+use crate::model::desired::Protocol;
+use crate::model::firewall::{Balanced, Device, Front, Others};
+use crate::model::masquerade::SourcePorts;
+use crate::overlay;
+
+fn chains() -> Chains {
+    Chains::new(&Names::new(""))
+}
+
+fn rules(view: &View) -> Rules {
+    Rules::new(&chains(), &Names::new(""), view)
+}
+
+#[track_caller]
+fn assert_text(view: &View, expected: &str) {
+    let actual = restore_script::from_found(&chains(), &Listing::default(), &rules(view));
+    if actual != expected {
+        let same = actual.lines().zip(expected.lines()).take_while(|(a, b)| a == b).count();
+        panic!("differs from line {} on; the text is\n{actual}", same + 1);
+    }
+}
+
+/// An address of a network that [`range`] makes.
+fn address(network: u8, host: u8) -> IpAddr {
+    [10, network, 0, host].into()
+}
+
+fn range(number: u8) -> Range {
+    Range {
+        subnet: format!("10.{number}.0.0/24").parse().unwrap(),
+        gateway: address(number, 1),
+        internal: false,
+        is_shared: true,
+        dns: Some(453),
+    }
+}
+
+fn view(networks: Vec<Range>) -> View {
+    View {
+        family: Family::V4,
+        networks,
+        own: [address(1, 11)].into(),
+        balanced: Vec::new(),
+        endpoints: BTreeSet::new(),
+        others: None,
+        closed: Vec::new(),
+        crowding: BTreeSet::new(),
+        refused: BTreeSet::new(),
+        source_ports: SourcePorts::default(),
+        targets: BTreeSet::new(),
+    }
+}
+
+fn vip(name: &str, vip: IpAddr, targets: &[IpAddr]) -> Balanced {
+    let front = Front::Vip(vip);
+    Balanced { name: format!("vip_{name}_0"), front, targets: targets.to_vec(), sticky: false }
+}
+
+fn port(protocol: Protocol, published: u16, target: u16, targets: &[IpAddr]) -> Balanced {
+    Balanced {
+        name: format!("port_web_{protocol}_{published}"),
+        front: Front::Port { address: None, protocol, published, target },
+        targets: targets.to_vec(),
+        sticky: false,
+    }
+}
+
+fn three() -> [IpAddr; 3] {
+    [address(1, 11), address(1, 12), address(1, 13)]
+}
+
+#[test]
+fn a_network_has_its_resolver_and_a_way_out() {
+    assert_text(&view(vec![range(1)]), include_str!("golden/one_network.rules"));
+}
+
+#[test]
+fn a_vip_leads_by_turns_to_its_targets_from_its_network_and_the_node() {
+    let networks = vec![range(1), Range { internal: true, ..range(2) }];
+    let elsewhere = vip("far", address(9, 2), &[address(9, 11)]);
+    let balanced = vec![vip("web", address(1, 2), &three()), elsewhere];
+    let view = View { balanced, ..view(networks) };
+    assert_text(&view, include_str!("golden/service_vip.rules"));
+}
+
+#[test]
+fn published_ports_lead_to_endpoints_and_those_of_one_address_come_first() {
+    let mut at_one = port(Protocol::Tcp, 8080, 443, &three()[..1]);
+    let Front::Port { address, .. } = &mut at_one.front else { unreachable!() };
+    *address = Some(IpAddr::from([192, 0, 2, 10]));
+    let balanced = vec![
+        port(Protocol::Tcp, 8080, 80, &three()[..2]),
+        port(Protocol::Udp, 5353, 53, &three()[..1]),
+        port(Protocol::Sctp, 3868, 3868, &three()[..1]),
+        Balanced { name: "port_web_at".to_owned(), ..at_one },
+    ];
+    let view = View { balanced, ..view(vec![range(1)]) };
+    assert_text(&view, include_str!("golden/published_ports.rules"));
+}
+
+#[test]
+fn a_port_that_leads_nowhere_refuses_in_the_words_of_its_protocol() {
+    let refused = [
+        (Protocol::Tcp, 8080, None),
+        (Protocol::Tcp, 8443, Some("::1".parse().unwrap())),
+        (Protocol::Udp, 53, None),
+    ];
+    let six = View { family: Family::V6, refused: refused.into(), ..view(Vec::new()) };
+    assert_text(
+        &six,
+        "*filter\n:SHOAL-INPUT - [0:0]\n-I INPUT -j SHOAL-INPUT\n\
+         -A SHOAL-INPUT -p tcp -m tcp --dport 8080 --tcp-flags FIN,SYN,RST,ACK SYN -j REJECT \
+         --reject-with tcp-reset\n\
+         -A SHOAL-INPUT -d ::1 -p tcp -m tcp --dport 8443 --tcp-flags FIN,SYN,RST,ACK SYN -j REJECT \
+         --reject-with tcp-reset\n\
+         -A SHOAL-INPUT -p udp -m udp --dport 53 -j REJECT --reject-with icmp6-port-unreachable\nCOMMIT\n\
+         *raw\n:SHOAL-PREROUTING - [0:0]\n-I PREROUTING -j SHOAL-PREROUTING\n\
+         -A SHOAL-PREROUTING -i sh00+ -j DROP\n-A SHOAL-PREROUTING -i shoalvx-00 -j DROP\nCOMMIT\n",
+    );
+}
+
+fn others(home: IpAddr) -> Others {
+    let node = |last: u8| Ipv4Addr::new(192, 0, 2, last);
+    Others {
+        unheard: Default::default(),
+        are_heard: true,
+        own: node(11),
+        marks: vec![(node(12), overlay::MARK | 1), (node(13), overlay::MARK | 2)],
+        homes: BTreeMap::from([(home, node(12))]),
+    }
+}
+
+#[test]
+fn what_comes_by_other_nodes_goes_back_by_them() {
+    let balanced = vec![port(Protocol::Tcp, 8080, 80, &[address(1, 12)])];
+    let others = Some(others(address(1, 12)));
+    let view = View { balanced, others, ..view(vec![range(1)]) };
+    assert_text(&view, include_str!("golden/other_nodes.rules"));
+}
+
+#[test]
+fn ipv6_has_the_same_and_asks_for_neighbours() {
+    let address = |host: u16| IpAddr::from([0xfd00, 1, 0, 0, 0, 0, 0, host]);
+    let subnet = "fd00:1::/64".parse().unwrap();
+    let network = Range { subnet, gateway: address(1), ..range(1) };
+    let targets = [address(0x11), address(0x12)];
+    let balanced =
+        vec![vip("web", address(2), &targets), port(Protocol::Tcp, 8080, 80, &targets[..1])];
+    let view = View {
+        family: Family::V6,
+        own: [targets[0]].into(),
+        balanced,
+        others: Some(others(targets[1])),
+        ..view(vec![network])
+    };
+    assert_text(&view, include_str!("golden/ipv6.rules"));
+}
+
+#[test]
+fn questions_for_names_lead_to_where_they_are_answered_or_to_nobody() {
+    let networks = vec![Range { dns: Some(40_001), ..range(1) }, Range { dns: None, ..range(2) }];
+    let text = restore_script::from_found(&chains(), &Listing::default(), &rules(&view(networks)));
+    let refused = "-A SHOAL-GATEWAYS -d 10.2.0.1 -p udp -m udp --dport 53 -j REJECT \
+                   --reject-with icmp-port-unreachable\n";
+    assert!(text.contains(refused), "{text}");
+    let led = text.lines().filter(|line| line.contains("--dport 53 -j DNAT"));
+    let led: Vec<&str> = led.filter_map(|line| line.split("--to-destination ").nth(1)).collect();
+    assert_eq!(led, ["10.1.0.1:40001"; 2]);
+}
+
+#[test]
+fn without_networks_the_node_is_guarded_and_others_from_it() {
+    let balanced = vec![vip("web", address(1, 2), &three())];
+    let idle = View { balanced, ..view(Vec::new()) };
+    assert!(rules(&idle).is_empty());
+    let device = |name: &str, is_bridge| Device { name: name.to_owned(), is_bridge };
+    let closed = vec![device("br0", true), device("eth0", false)];
+    let others = Some(others(address(1, 12)));
+    assert_text(
+        &View { others, closed, ..idle },
+        "*filter\n:SHOAL-BETWEEN - [0:0]\n:SHOAL-FORWARD - [0:0]\n-I FORWARD -j SHOAL-FORWARD\n\
+         -A SHOAL-BETWEEN -o br0 -j DROP\n-A SHOAL-BETWEEN -o eth0 -j DROP\n\
+         -A SHOAL-FORWARD -i br0 -o br0 -j RETURN\n-A SHOAL-FORWARD -i br0 -j SHOAL-BETWEEN\n\
+         -A SHOAL-FORWARD -i eth0 -j SHOAL-BETWEEN\nCOMMIT\n\
+         *raw\n:SHOAL-OUTPUT - [0:0]\n-I OUTPUT -j SHOAL-OUTPUT\n\
+         -A SHOAL-OUTPUT ! -o lo -p udp -m udp --dport 2377 -m owner --uid-owner 0-4294967294 \
+         -m mark ! --mark 0x5a200000 -j DROP\nCOMMIT\n",
+    );
+}
+
+#[test]
+fn an_endpoint_more_changes_its_services_chain_alone() {
+    let of = |count: usize| {
+        let balanced = vec![
+            vip("db", address(1, 3), &three()[..1]),
+            vip("web", address(1, 2), &three()[1..count]),
+        ];
+        rules(&View { balanced, ..view(vec![range(1)]) })
+    };
+    let change = |from: usize, to: usize| restore_script::from_known(&chains(), &of(from), &of(to));
+    let chain = chains().of("vip_web_0");
+    assert_eq!(change(2, 2), "");
+    assert_eq!(
+        change(2, 3),
+        format!(
+            "*nat\n:{chain} - [0:0]\n\
+             -A {chain} -m statistic --mode nth --every 2 --packet 0 -j DNAT --to-destination 10.1.0.12\n\
+             -A {chain} -j DNAT --to-destination 10.1.0.13\nCOMMIT\n"
+        )
+    );
+}
+
+#[test]
+fn what_is_not_wanted_any_more_goes_with_its_jumps() {
+    let alone = rules(&view(vec![range(1)]));
+    let with = View { others: Some(others(address(1, 12))), ..view(vec![range(1)]) };
+    let text = restore_script::from_known(&chains(), &rules(&with), &alone);
+    let (_, mangle) = text.split_once("*mangle\n").unwrap();
+    let (mangle, _) = mangle.split_once("COMMIT\n").unwrap();
+    assert_eq!(
+        mangle,
+        ":SHOAL-ARRIVING - [0:0]\n:SHOAL-OUTPUT - [0:0]\n:SHOAL-POSTROUTING - [0:0]\n\
+         :SHOAL-PREROUTING - [0:0]\n-D OUTPUT -j SHOAL-OUTPUT\n\
+         -D POSTROUTING -j SHOAL-POSTROUTING\n-D PREROUTING -j SHOAL-PREROUTING\n\
+         -X SHOAL-ARRIVING\n-X SHOAL-OUTPUT\n-X SHOAL-POSTROUTING\n-X SHOAL-PREROUTING\n"
+    );
+    assert!(text.contains("-X SHOAL-NODES\n"), "{text}");
+}
+
+#[test]
+fn containers_that_nothing_leads_to_change_no_rule() {
+    let balanced = vec![vip("web", address(1, 2), &three())];
+    let with = View { balanced, ..view(vec![range(1)]) };
+    let mut more = with.clone();
+    more.own.insert(address(1, 77));
+    assert_eq!(rules(&with), rules(&more));
+}
+
+#[test]
+fn every_chain_that_is_led_to_is_made_also_of_a_node_that_is_alone() {
+    let alone = Others { marks: Vec::new(), homes: BTreeMap::new(), ..others(address(1, 12)) };
+    let view = View { others: Some(alone), ..view(vec![range(1)]) };
+    let text = restore_script::from_found(&chains(), &Listing::default(), &rules(&view));
+    let led_to = text.lines().filter_map(|line| line.split(" -j SHOAL-").nth(1));
+    for chain in led_to.filter_map(|rest| rest.split_whitespace().next()) {
+        assert!(text.contains(&format!(":SHOAL-{chain} ")), "{chain}: {text}");
+    }
+}
+
+#[test]
+fn where_no_network_has_ipv6_containers_send_none() {
+    let six = View { family: Family::V6, ..view(Vec::new()) };
+    let wanted = "*raw\n:SHOAL-PREROUTING - [0:0]\n-I PREROUTING -j SHOAL-PREROUTING\n\
+        -A SHOAL-PREROUTING -i sh00+ -j DROP\n-A SHOAL-PREROUTING -i shoalvx-00 -j DROP\nCOMMIT\n";
+    assert_text(&six, wanted);
+    assert!(rules(&view(Vec::new())).is_empty());
+}

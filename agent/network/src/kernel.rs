@@ -1,0 +1,12 @@
+//! Access to the kernel's network state: netlink, conntrack, sysctls, BPF and helper commands.
+//!
+//! May depend on `model` and `error`.
+
+pub(crate) mod bpf;
+pub(crate) mod conntrack;
+pub(crate) mod link;
+pub(crate) mod netlink_dump;
+pub(crate) mod port_owner;
+pub(crate) mod rtnl;
+pub(crate) mod subprocess;
+pub(crate) mod sysctl;

@@ -1,0 +1,203 @@
+//! Who holds a port of the host's, for a message that helps.
+
+mod scan_budget;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use scan_budget::Budget;
+
+use crate::model::desired::Protocol;
+
+/// The state of a socket of TCP's that listens. Those are listed first.
+const LISTENS: &str = "0A";
+
+/// One look at the kernel's lists takes milliseconds, and serves for all ports that are tried together.
+const FRESH: Duration = Duration::from_millis(200);
+
+/// A socket's inode and address.
+type Listener = (String, IpAddr);
+/// By their ports.
+type Listeners = BTreeMap<u16, Vec<Listener>>;
+
+/// The last look, and when that was.
+static SEEN: Mutex<BTreeMap<Protocol, (Instant, Listeners)>> = Mutex::new(BTreeMap::new());
+static FOR_SOCKETS: Budget = Budget::new();
+static FOR_PROCESSES: Budget = Budget::new();
+/// What was found last for each port: a socket's inode, and its program.
+static PROGRAMS: Mutex<BTreeMap<(Protocol, u16), (String, String)>> = Mutex::new(BTreeMap::new());
+
+/// The time for a search is over.
+#[derive(Debug, PartialEq, Eq)]
+struct Late;
+
+/// Where the kernel lists sockets.
+fn tables(protocol: Protocol) -> &'static [&'static str] {
+    match protocol {
+        Protocol::Tcp => &["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"],
+        Protocol::Udp => &["/proc/thread-self/net/udp", "/proc/thread-self/net/udp6"],
+        Protocol::Sctp => &[],
+    }
+}
+
+/// The inodes and addresses of the sockets that listen on a port that somebody was just seen to have.
+fn listening(protocol: Protocol, port: u16) -> Vec<Listener> {
+    let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_known =
+        |(at, ports): &(Instant, Listeners)| at.elapsed() < FRESH && ports.contains_key(&port);
+    // Where there is no time, what was seen last is the best that is known.
+    if !seen.get(&protocol).is_some_and(is_known)
+        && let Ok(ports) = FOR_SOCKETS.spend(|until| listeners(protocol, until))
+    {
+        seen.insert(protocol, (Instant::now(), ports));
+    }
+    seen.get(&protocol).and_then(|(_, ports)| ports.get(&port)).cloned().unwrap_or_default()
+}
+
+fn listeners(protocol: Protocol, until: Instant) -> Result<Listeners, Late> {
+    let mut found = Listeners::new();
+    for table in tables(protocol).iter().filter_map(|table| File::open(table).ok()) {
+        in_time(until)?;
+        for line in BufReader::new(table).lines().map_while(Result::ok).skip(1) {
+            in_time(until)?;
+            // `sl local_address rem_address st … inode`; numbers in addresses are hexadecimal.
+            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+            let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else { continue };
+            if protocol == Protocol::Tcp && state != LISTENS {
+                break;
+            }
+            let port =
+                local.rsplit_once(':').and_then(|(_, port)| u16::from_str_radix(port, 16).ok());
+            if let Some((port, address)) = port.zip(address(&line)) {
+                found.entry(port).or_default().push((inode.to_owned(), address));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn in_time(until: Instant) -> Result<(), Late> {
+    if Instant::now() < until { Ok(()) } else { Err(Late) }
+}
+
+/// Whether somebody is seen to listen on the port, and only for programs on this host.
+pub(crate) fn is_on_loopback_alone(protocol: Protocol, port: u16) -> bool {
+    let found = listening(protocol, port);
+    !found.is_empty() && found.iter().all(|(_, address)| address.is_loopback())
+}
+
+/// The local address of a line: words of four bytes, each as a number of this machine's.
+fn address(line: &str) -> Option<IpAddr> {
+    let (text, _) = line.split_ascii_whitespace().nth(1)?.rsplit_once(':')?;
+    let word = |word: &[u8]| u32::from_str_radix(std::str::from_utf8(word).ok()?, 16).ok();
+    let words: Option<Vec<u32>> = text.as_bytes().chunks(8).map(word).collect();
+    let bytes: Vec<u8> = words?.into_iter().flat_map(u32::to_ne_bytes).collect();
+    match <[u8; 4]>::try_from(bytes.as_slice()) {
+        Ok(four) => Some(four.into()),
+        Err(_) => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical()),
+    }
+}
+
+/// Who listens on the port, and where: `nginx (pid 4711, nginx.service) at 0.0.0.0:80`. None when nobody is seen to.
+pub(crate) fn owner(protocol: Protocol, port: u16) -> Option<String> {
+    let (inode, address) = listening(protocol, port).into_iter().next()?;
+    let mut programs = PROGRAMS.lock().unwrap_or_else(PoisonError::into_inner);
+    let known = programs.get(&(protocol, port)).filter(|(known, _)| *known == inode).cloned();
+    let search = || FOR_PROCESSES.spend(|until| program(&inode, until));
+    let program = match known.map_or_else(search, |(_, program)| Ok(Some(program))) {
+        Ok(Some(program)) => {
+            programs.insert((protocol, port), (inode, program.clone()));
+            program
+        }
+        // No process has the kernel's own sockets, nor can all be seen from a container.
+        Ok(None) => "the kernel, as for NFS,".to_owned(),
+        Err(Late) => "a program (`ss -lnp` tells which)".to_owned(),
+    };
+    Some(format!("{program} at {}", SocketAddr::new(address, port)))
+}
+
+/// The process that has a socket open, with its pid and the service of systemd's that it is of.
+fn program(inode: &str, until: Instant) -> Result<Option<String>, Late> {
+    let wanted = format!("socket:[{inode}]");
+    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        in_time(until)?;
+        let name = process.file_name();
+        let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
+        for descriptor in fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten() {
+            in_time(until)?;
+            if fs::read_link(descriptor.path()).is_ok_and(|target| target.as_os_str() == &*wanted) {
+                let read = |file| fs::read_to_string(process.path().join(file)).unwrap_or_default();
+                let (command, cgroups) = (read("comm"), read("cgroup"));
+                let unit = unit(&cgroups).map(|unit| format!(", {unit}")).unwrap_or_default();
+                return Ok(Some(format!("{} (pid {pid}{unit})", command.trim())));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The innermost service of systemd's in a process's cgroups (`HIERARCHY:CONTROLLERS:PATH`, cgroups(7)): what one stops
+/// to end it.
+fn unit(cgroups: &str) -> Option<&str> {
+    let paths = cgroups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
+    paths.flat_map(|path| path.split('/')).rfind(|part| part.ends_with(".service"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_listens_is_told_with_where() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let own = listener.local_addr().unwrap();
+        let owner = owner(Protocol::Tcp, own.port()).unwrap();
+        let pid = format!(" (pid {}", std::process::id());
+        assert!(owner.contains(&pid) && owner.ends_with(&format!(" at {own}")), "{owner}");
+    }
+
+    #[test]
+    fn hundreds_of_ports_are_seen_to_be_on_loopback() {
+        let held: Vec<_> =
+            (0..500).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        let mut ports = held.iter().map(|one| one.local_addr().unwrap().port());
+        assert!(ports.all(|port| is_on_loopback_alone(Protocol::Tcp, port)));
+    }
+
+    #[test]
+    fn no_search_goes_on_beyond_its_time() {
+        assert_eq!(program("1", Instant::now()), Err(Late));
+        assert_eq!(listeners(Protocol::Tcp, Instant::now()), Err(Late));
+    }
+
+    #[test]
+    fn a_process_is_of_the_innermost_service() {
+        for (cgroups, expected) in [
+            ("0::/system.slice/nginx.service\n", Some("nginx.service")),
+            ("0::/user.slice/user@7.service/app.slice/web.service/sub\n", Some("web.service")),
+            ("4:memory:/\n1:name=systemd:/system.slice/ntp.service\n", Some("ntp.service")),
+            ("0::/user.slice/session-2.scope\n", None),
+            ("", None),
+        ] {
+            assert_eq!(unit(cgroups), expected, "{cgroups}");
+        }
+    }
+
+    #[test]
+    fn an_address_is_read_as_this_machine_writes_it() {
+        for (words, expected) in [
+            (vec![[127, 0, 0, 1]], "127.0.0.1"),
+            (vec![[0; 4], [0; 4], [0; 4], [0, 0, 0, 1]], "::1"),
+            (vec![[0; 4], [0; 4], [0, 0, 0xff, 0xff], [127, 0, 0, 5]], "127.0.0.5"),
+            (vec![[0; 4]], "0.0.0.0"),
+        ] {
+            let words = words.into_iter().map(|word| format!("{:08X}", u32::from_ne_bytes(word)));
+            let line = format!("  0: {}:1F90 00000000:0000 0A", words.collect::<String>());
+            assert_eq!(address(&line), expected.parse().ok(), "{line}");
+        }
+    }
+}

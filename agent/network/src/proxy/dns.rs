@@ -1,0 +1,372 @@
+//! DNS for containers, in the proxy's process: the names of their networks from what the node was told,
+//! everything else from the host's resolvers. They are asked at each network's gateway address; the
+//! firewall leads port 53 there, so that nothing on the host is in the way.
+
+mod answer;
+mod cache;
+mod forward;
+mod message;
+mod rate_limit;
+mod recv_batch;
+mod resolvers;
+mod send_batch;
+#[cfg(test)]
+mod testing;
+mod worker_thread;
+mod zone;
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use rustix::net::SocketType;
+use rustix::net::sockopt::socket_type;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, UdpSocket};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::model::desired::Desired;
+use crate::proxy::fd_quota::{self, Share};
+use answer::Answer;
+use forward::Forwarder;
+use rate_limit::Pace;
+use recv_batch::Arrivals;
+use send_batch::{LateReplies, Replies};
+use worker_thread::Apart;
+use zone::Zones;
+
+/// The port on the gateway addresses; away from 53, which belongs to the host. Below 1024: a login that has the same number at
+/// any other address can send from the gateway's (`IP_PKTINFO`), and would answer in the node's name.
+pub(crate) const PORT: u16 = 453;
+/// A TCP client may be quiet, or leave its answers unread, for this long (RFC 7766, section 6.2.3: a few
+/// seconds).
+const TCP_IDLE: Duration = Duration::from_secs(10);
+const RETRY: Duration = Duration::from_millis(200);
+/// Before the next look at a socket that has failed.
+const PAUSE: Duration = Duration::from_millis(10);
+/// What questions under way may have of the process's files: one part in as many, and this at the most. Where
+/// the resolvers are silent, each question may take one, and a port of the host's, for seconds.
+const PART: usize = 8;
+const MOST: usize = 4096;
+/// What one client may have of what the others leave of that, so that they are answered.
+const PART_OF_ONE: usize = 8;
+
+/// What answers are made of.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Names {
+    zones: Zones,
+    /// Where the host's resolvers stand.
+    resolv_conf: PathBuf,
+}
+
+impl Names {
+    pub(crate) fn of(desired: &Desired, resolv_conf: &Path) -> Self {
+        Self { zones: Zones::of(desired), resolv_conf: resolv_conf.to_owned() }
+    }
+}
+
+/// The servers of a node.
+pub(crate) struct Dns {
+    thread: Apart,
+    names: watch::Sender<Arc<Names>>,
+    source: Source,
+}
+
+/// What a server answers from.
+#[derive(Clone)]
+struct Source {
+    names: watch::Receiver<Arc<Names>>,
+    forwarder: Arc<Forwarder>,
+    files: Arc<Share<IpAddr>>,
+    pace: Arc<Mutex<Pace>>,
+    /// Room for those that are being answered: all sockets are of one thread.
+    questions: Arc<Mutex<Arrivals>>,
+}
+
+impl Source {
+    fn new(names: watch::Receiver<Arc<Names>>, files: Share<IpAddr>) -> Self {
+        let (forwarder, pace, questions) = Default::default();
+        Self { names, forwarder, files: Arc::new(files), pace, questions }
+    }
+
+    /// Takes in some of the questions that have come to a socket, and answers them. Whether there may be more.
+    fn answer_some(&self, late: &Arc<LateReplies>) -> io::Result<bool> {
+        let mut questions = locked(&self.questions);
+        let has_more = questions.receive(&late.socket)?;
+        let names = self.names.borrow().clone();
+        let (mut pace, now) = (locked(&self.pace), Instant::now());
+        let mut replies = Replies::new(&late.socket);
+        for (query, client) in questions.all() {
+            if pace.admits(client.ip(), now)
+                && let Some(response) = answer_datagram(late, query, client, self, &names)
+            {
+                replies.add(client, &response);
+            }
+        }
+        replies.send();
+        Ok(has_more)
+    }
+}
+
+fn locked<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
+    what.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Dns {
+    /// # Errors
+    /// There is no thread for them.
+    pub(crate) fn new() -> io::Result<Self> {
+        let (names, told) = watch::channel(Arc::default());
+        let files = MOST.min(fd_quota::limit() / PART);
+        let source = Source::new(told, Share::new(files, PART_OF_ONE));
+        Ok(Self { thread: Apart::start()?, names, source })
+    }
+
+    /// Answers from these from now on.
+    pub(crate) fn know(&self, mut names: Names) {
+        names.zones.follow(&self.names.borrow().zones);
+        self.names.send_replace(Arc::new(names));
+    }
+
+    /// Answers what comes to a listening socket, until the task is aborted.
+    pub(crate) fn serve(&self, socket: OwnedFd) -> io::Result<JoinHandle<()>> {
+        let thread = &self.thread.handle;
+        // The socket is to be that thread's.
+        let _entered = thread.enter();
+        let source = self.source.clone();
+        Ok(match socket_type(&socket)? {
+            SocketType::STREAM => {
+                thread.spawn(serve_tcp(TcpListener::from_std(socket.into())?, source))
+            }
+            _ => thread.spawn(serve_udp(UdpSocket::from_std(socket.into())?, source)),
+        })
+    }
+
+    /// Whether no question is under way.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.source.files.is_whole()
+    }
+}
+
+/// What the node knows itself is answered at once, in the order of the questions; only those that somebody
+/// else is to be asked wait beside each other. Wherever this waits none is left that was taken in: it may end there.
+async fn serve_udp(socket: UdpSocket, source: Source) {
+    let late = Arc::new(LateReplies::new(socket));
+    loop {
+        let come = late.socket.readable().await;
+        match come.and_then(|()| source.answer_some(&late)) {
+            // Connections, others' questions and answers to them come in between.
+            Ok(true) => tokio::task::yield_now().await,
+            Ok(false) => {}
+            Err(error) => {
+                // One that is a client's is gone with the next look, any other would come at once again.
+                tracing::debug!(%error, "can't take in questions");
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// At once: a question that was taken in is answered, also when another process takes over just then. None where
+/// somebody else is asked first, or nothing is to be said.
+fn answer_datagram(
+    late: &Arc<LateReplies>,
+    query: &[u8],
+    client: SocketAddr,
+    source: &Source,
+    names: &Arc<Names>,
+) -> Option<Vec<u8>> {
+    match answer::answer(&names.zones, client.ip(), query, true) {
+        Answer::Response(response) => Some(response),
+        Answer::Ignore => None,
+        Answer::Forward => {
+            let Some(own) = source.files.take(client.ip(), 1) else {
+                return answer::server_failure(query);
+            };
+            let (source, names, late) = (source.clone(), Arc::clone(names), Arc::clone(late));
+            let query = query.to_vec();
+            tokio::spawn(async move {
+                let _own = own;
+                if let Some(response) = forward(&source, &names, client, &query, true).await {
+                    late.send(client, response).await;
+                }
+            });
+            None
+        }
+    }
+}
+
+async fn serve_tcp(listener: TcpListener, source: Source) {
+    loop {
+        let Ok((stream, client)) = listener.accept().await else {
+            tokio::time::sleep(RETRY).await;
+            continue;
+        };
+        // One for the client, and one for whom its question is handed to.
+        let Some(own) = source.files.take(client.ip(), 2) else { continue };
+        let served = serve_stream(stream, client, source.clone(), TCP_IDLE);
+        tokio::spawn(async move {
+            let _own = own;
+            served.await;
+        });
+    }
+}
+
+/// Messages with two bytes of length before each (RFC 1035, section 4.2.2).
+async fn serve_stream(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    client: SocketAddr,
+    source: Source,
+    idle: Duration,
+) {
+    loop {
+        let next = tokio::time::timeout(idle, async {
+            let length = stream.read_u16().await?;
+            let mut query = vec![0; length.into()];
+            stream.read_exact(&mut query).await?;
+            Ok::<_, io::Error>(query)
+        });
+        let Ok(Ok(query)) = next.await else { return };
+        let Some(response) = respond(&source, client, &query).await else { return };
+        let Ok(length) = u16::try_from(response.len()) else { return };
+        let mut framed = length.to_be_bytes().to_vec();
+        framed.extend(response);
+        let written = tokio::time::timeout(idle, stream.write_all(&framed)).await;
+        if !matches!(written, Ok(Ok(()))) {
+            return;
+        }
+        // One who has many questions ready is no more than one among those who ask.
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The response to a query over TCP; none for what is no query.
+async fn respond(source: &Source, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
+    let names = source.names.borrow().clone();
+    match answer::answer(&names.zones, client.ip(), query, false) {
+        Answer::Response(response) => Some(response),
+        Answer::Forward => forward(source, &names, client, query, false).await,
+        Answer::Ignore => None,
+    }
+}
+
+/// What the resolvers of the client or of the host say.
+async fn forward(
+    source: &Source,
+    names: &Names,
+    client: SocketAddr,
+    query: &[u8],
+    datagram: bool,
+) -> Option<Vec<u8>> {
+    // Of one without a way out those that are inside.
+    let own = names.zones.resolvers(client.ip());
+    if own.is_empty() && !names.zones.has_way_out(client.ip()) {
+        return answer::no_such_name(query);
+    }
+    let servers = match own {
+        [] => source.forwarder.host_servers(&names.resolv_conf),
+        own => own.iter().map(|address| (*address, 53).into()).collect(),
+    };
+    match source.forwarder.ask(query, datagram, servers).await {
+        Some(response) => Some(response),
+        None => answer::server_failure(query),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::op::{Message, MessageType, ResponseCode};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    fn question(number: u16) -> Vec<u8> {
+        testing::message(number, MessageType::Query, &format!("n{number}.example.com."))
+    }
+
+    fn source(names: Names) -> Source {
+        let (_, told) = watch::channel(Arc::new(names));
+        Source::new(told, Share::new(20, 2))
+    }
+
+    #[tokio::test]
+    async fn a_client_that_leaves_its_answers_unread_is_left() {
+        // Of an answer, this has no room for more than the beginning.
+        let (mut client, server) = tokio::io::duplex(8);
+        let (client_at, idle) = (([10, 1, 0, 9], 1).into(), Duration::from_millis(50));
+        let served = tokio::spawn(serve_stream(server, client_at, source(Names::default()), idle));
+        let question = question(1);
+        client.write_u16(question.len() as u16).await.unwrap();
+        client.write_all(&question).await.unwrap();
+        timeout(Duration::from_secs(20), served).await.expect("it is waited for").unwrap();
+    }
+
+    /// Nothing else of the process's runs here: the test has its only thread.
+    #[tokio::test]
+    async fn questions_are_answered_beside_all_other_work() {
+        let dns = Dns::new().unwrap();
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let address = socket.local_addr().unwrap();
+        let _served = dns.serve(socket.into()).unwrap();
+        let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        client.send_to(&question(1), address).unwrap();
+        assert!(client.recv_from(&mut [0; 512]).is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_client_with_too_many_questions_is_refused_and_the_others_are_not() {
+        // Resolvers have port 53, for which one must be root.
+        let Ok(silent) = UdpSocket::bind("127.7.7.7:53").await else { return };
+        let folder = tempfile::tempdir().unwrap();
+        let resolv_conf = folder.path().join("resolv.conf");
+        std::fs::write(&resolv_conf, "nameserver 127.7.7.7\n").unwrap();
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        let loopback = crate::Network {
+            id: "loopback".to_owned(),
+            name: "loopback".to_owned(),
+            subnet: "127.0.0.0/24".parse().unwrap(),
+            gateway: std::net::Ipv4Addr::LOCALHOST,
+            subnet6: None,
+            pairs: Default::default(),
+            internal: false,
+        };
+        let desired = Desired { networks: vec![loopback], ..Desired::default() };
+        let served = tokio::spawn(serve_udp(socket, source(Names::of(&desired, &resolv_conf))));
+
+        let patience = Duration::from_secs(1);
+        let greedy = UdpSocket::bind("127.0.0.2:0").await.unwrap();
+        let mut buffer = [0; 512];
+        let mut refused = 0;
+        // Until there is a socket, nobody answers.
+        while refused == 0 {
+            for number in 0..50 {
+                let _ = greedy.send_to(&question(number), address).await;
+            }
+            while let Ok(received) = timeout(patience / 4, greedy.recv_from(&mut buffer)).await {
+                let Ok((length, _)) = received else { continue };
+                let response = Message::from_vec(&buffer[..length]).unwrap();
+                assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
+                refused += 1;
+            }
+        }
+        assert_eq!(refused, 40);
+        let mut asked = 0;
+        while timeout(patience / 4, silent.recv_from(&mut buffer)).await.is_ok() {
+            asked += 1;
+        }
+        assert_eq!(asked, 10);
+        let other = UdpSocket::bind("127.0.0.3:0").await.unwrap();
+        other.send_to(&question(99), address).await.unwrap();
+        timeout(patience, silent.recv_from(&mut buffer)).await.expect("it is not asked").unwrap();
+        served.abort();
+    }
+}

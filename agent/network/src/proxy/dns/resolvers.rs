@@ -1,0 +1,343 @@
+//! Those who are asked about the rest of the world, by UDP or by TCP.
+//!
+//! Questions by UDP that soon follow each other go from one port: to open one for each, and to lead it through the
+//! firewall as a new connection, would cost more than all the rest. Who forges an answer has as much to guess as with a
+//! port for each: that port, the id, and the question (RFC 5452, section 9). So that he can't find the port out first, it
+//! is another one before he could have tried a part of them.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, send, socket_with};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::locked;
+use super::message::{HEADER, RESPONSE, after_name};
+use super::recv_batch::Arrivals;
+
+/// A port takes new questions for so long.
+const FRESH: Duration = Duration::from_millis(250);
+/// Questions that wait for their answers at one port: the kernel has room for these.
+const MOST: usize = 64;
+/// Ports that wait for the next question. All others are closed with their last answer, so that there are never more
+/// than questions under way beside these.
+const KEPT: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Resolvers {
+    /// Who takes the next question to each.
+    ports: Mutex<HashMap<SocketAddr, Weak<Port>>>,
+    arrivals: Arc<Mutex<Arrivals>>,
+}
+
+/// A socket that asks one resolver.
+struct Port {
+    socket: UdpSocket,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// It takes no new questions from then on.
+    until: Instant,
+    waiting: HashMap<u16, Waiting>,
+}
+
+struct Waiting {
+    query: Vec<u8>,
+    answer: oneshot::Sender<Vec<u8>>,
+}
+
+impl Resolvers {
+    /// The response to a question, which is a query without its id; none when nobody is there. One that is silent is
+    /// waited for.
+    pub(super) async fn ask(
+        &self,
+        server: SocketAddr,
+        question: &[u8],
+        datagram: bool,
+    ) -> Option<Vec<u8>> {
+        if !datagram {
+            return ask_by_tcp(server, question).await;
+        }
+        let answer = self.port(server).ok()?.ask(question)?;
+        answer.await.ok()
+    }
+
+    fn port(&self, server: SocketAddr) -> io::Result<Arc<Port>> {
+        let now = Instant::now();
+        let mut ports = locked(&self.ports);
+        if let Some(port) = ports.get(&server).and_then(Weak::upgrade) {
+            if port.takes_more(now) {
+                return Ok(port);
+            }
+            locked(&port.state).until = now;
+        }
+        ports.retain(|_, port| port.strong_count() > 0);
+        let is_kept = ports.contains_key(&server) || ports.len() < KEPT;
+        let until = if is_kept { now + FRESH } else { now };
+        let port = Arc::new(Port::open(server, until)?);
+        if is_kept {
+            ports.insert(server, Arc::downgrade(&port));
+        }
+        tokio::spawn(Arc::clone(&port).listen(Arc::clone(&self.arrivals)));
+        Ok(port)
+    }
+}
+
+impl Port {
+    /// Which one it is the kernel chooses as it connects, and nobody foresees.
+    fn open(server: SocketAddr, until: Instant) -> io::Result<Self> {
+        let family = if server.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        let socket = socket_with(family, SocketType::DGRAM, flags, None)?;
+        let socket = std::net::UdpSocket::from(socket);
+        socket.connect(server)?;
+        let state = Mutex::new(State { until, waiting: HashMap::new() });
+        Ok(Self { socket: UdpSocket::from_std(socket)?, state })
+    }
+
+    fn takes_more(&self, now: Instant) -> bool {
+        let state = locked(&self.state);
+        now < state.until && state.waiting.len() < MOST
+    }
+
+    /// Sends a question, whose answer comes later.
+    fn ask(&self, question: &[u8]) -> Option<oneshot::Receiver<Vec<u8>>> {
+        let mut state = locked(&self.state);
+        let mut id = unforeseen_id();
+        while state.waiting.contains_key(&id) {
+            id = unforeseen_id();
+        }
+        let query = [&id.to_be_bytes(), question].concat();
+        // At once: so few have room, and nothing is to be waited for but the answer.
+        if send(&self.socket, &query, SendFlags::DONTWAIT).is_err() {
+            state.end();
+            return None;
+        }
+        let (answer, comes) = oneshot::channel();
+        state.waiting.insert(id, Waiting { query, answer });
+        Some(comes)
+    }
+
+    /// Hands answers to those who wait for them, for as long as there is somebody or may be.
+    async fn listen(self: Arc<Self>, arrivals: Arc<Mutex<Arrivals>>) {
+        loop {
+            // That there is no such port at the resolver's is an error, and nothing to be read.
+            let come = self.socket.ready(Interest::READABLE | Interest::ERROR);
+            let has_more = match timeout(FRESH, come).await {
+                Ok(Ok(come)) if come.is_readable() => self.take_answers(&arrivals),
+                Ok(_) => Err(io::ErrorKind::ConnectionRefused.into()),
+                // Whoever has given up says nothing.
+                Err(_) => Ok(false),
+            };
+            match has_more {
+                Ok(true) => tokio::task::yield_now().await,
+                Ok(false) => {}
+                Err(_) => locked(&self.state).end(),
+            }
+            if locked(&self.state).is_over(Instant::now()) {
+                return;
+            }
+        }
+    }
+
+    /// Whether there may be more.
+    fn take_answers(&self, arrivals: &Mutex<Arrivals>) -> io::Result<bool> {
+        let mut arrivals = locked(arrivals);
+        let has_more = arrivals.receive(&self.socket)?;
+        let mut state = locked(&self.state);
+        arrivals.all().for_each(|(response, _)| state.answer(response));
+        Ok(has_more)
+    }
+}
+
+impl State {
+    fn answer(&mut self, response: &[u8]) {
+        let Some(id) = response.first_chunk().copied().map(u16::from_be_bytes) else { return };
+        // Anything else is a stray or forged packet.
+        if let Entry::Occupied(waiting) = self.waiting.entry(id)
+            && answers(&waiting.get().query, response)
+        {
+            // Whoever has asked may have given up.
+            let _ = waiting.remove().answer.send(response.to_vec());
+        }
+    }
+
+    /// The resolver is not there. Those who wait may ask another.
+    fn end(&mut self) {
+        self.until = Instant::now();
+        self.waiting.clear();
+    }
+
+    fn is_over(&mut self, now: Instant) -> bool {
+        if now < self.until {
+            return false;
+        }
+        self.waiting.retain(|_, waiting| !waiting.answer.is_closed());
+        self.waiting.is_empty()
+    }
+}
+
+async fn ask_by_tcp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
+    let query = [&unforeseen_id().to_be_bytes(), question].concat();
+    let mut stream = TcpStream::connect(server).await.ok()?;
+    let length = u16::try_from(query.len()).ok()?;
+    stream.write_all(&length.to_be_bytes()).await.ok()?;
+    stream.write_all(&query).await.ok()?;
+    let length = stream.read_u16().await.ok()?;
+    let mut response = vec![0; length.into()];
+    stream.read_exact(&mut response).await.ok()?;
+    answers(&query, &response).then_some(response)
+}
+
+/// Nobody who sends packets in a resolver's name knows it (RFC 5452, section 4.3).
+fn unforeseen_id() -> u16 {
+    let [a, b, ..] = RandomState::new().build_hasher().finish().to_ne_bytes();
+    u16::from_ne_bytes([a, b])
+}
+
+/// Whether it answers the query: its id and its question come back (RFC 5452, section 9.1). Some
+/// resolvers change the case of names.
+fn answers(query: &[u8], response: &[u8]) -> bool {
+    let Some(end) = after_name(query, HEADER).map(|end| end + 4) else { return false };
+    let question = query.get(HEADER..end).zip(response.get(HEADER..end));
+    question.is_some_and(|(asked, told)| {
+        query[..2] == response[..2]
+            && response[2] & RESPONSE != 0
+            && asked.eq_ignore_ascii_case(told)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::op::{Message, MessageType};
+
+    use super::super::testing::message;
+    use super::*;
+
+    fn question(name: &str) -> Vec<u8> {
+        message(0, MessageType::Query, name)[2..].to_vec()
+    }
+
+    async fn resolver() -> (UdpSocket, SocketAddr) {
+        let resolver = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = resolver.local_addr().unwrap();
+        (resolver, address)
+    }
+
+    /// What comes to a resolver next, and from where.
+    async fn asked(resolver: &UdpSocket) -> (Vec<u8>, SocketAddr) {
+        let mut buffer = [0; 512];
+        let received = timeout(Duration::from_secs(20), resolver.recv_from(&mut buffer)).await;
+        let (length, client) = received.expect("it is not asked").unwrap();
+        (buffer[..length].to_vec(), client)
+    }
+
+    #[test]
+    fn only_an_answer_to_the_question_is_taken() {
+        let query = message(7, MessageType::Query, "www.example.");
+        for (id, kind, name, expected) in [
+            (7, MessageType::Response, "www.example.", true),
+            (7, MessageType::Response, "WWW.example.", true),
+            (8, MessageType::Response, "www.example.", false),
+            (7, MessageType::Query, "www.example.", false),
+            (7, MessageType::Response, "bad.example.", false),
+            (7, MessageType::Response, "w.", false),
+        ] {
+            assert_eq!(answers(&query, &message(id, kind, name)), expected, "{id} {kind:?} {name}");
+        }
+        assert!(!answers(&query, &[]) && !answers(&[], &[]));
+        // So that none is foreseen: of so many, hardly any two are the same.
+        let ids: std::collections::BTreeSet<_> = (0..100).map(|_| unforeseen_id()).collect();
+        assert!(ids.len() > 90, "{ids:?}");
+    }
+
+    #[tokio::test]
+    async fn an_answer_to_something_else_is_passed_over() {
+        let (resolver, address) = resolver().await;
+        let resolvers = Resolvers::default();
+        let www = question("www.example.");
+        let answered = async {
+            let (query, client) = asked(&resolver).await;
+            let id = u16::from_be_bytes([query[0], query[1]]);
+            for name in ["bad.example.", "www.example."] {
+                let response = message(id, MessageType::Response, name);
+                resolver.send_to(&response, client).await.unwrap();
+            }
+        };
+        let (response, ()) = tokio::join!(resolvers.ask(address, &www, true), answered);
+        let taken = Message::from_vec(&response.unwrap()).unwrap();
+        assert_eq!(taken.queries[0].name().to_ascii(), "www.example.");
+    }
+
+    #[tokio::test]
+    async fn questions_of_a_moment_share_a_port_and_later_ones_have_another() {
+        let (resolver, address) = resolver().await;
+        let resolvers = Resolvers::default();
+        let names: Vec<Vec<u8>> =
+            (0..=MOST).map(|number| question(&format!("n{number}.example."))).collect();
+        let mut ports = Vec::new();
+        for _ in 0..2 {
+            let waiting = names.iter().map(|name| resolvers.ask(address, name, true));
+            let answered = async {
+                let mut queries = Vec::new();
+                for _ in &names {
+                    queries.push(asked(&resolver).await);
+                }
+                // The last first: each has its own.
+                for (query, client) in queries.iter_mut().rev() {
+                    query[2] |= RESPONSE;
+                    resolver.send_to(query, *client).await.unwrap();
+                }
+                queries.into_iter().map(|(_, client)| client.port()).collect::<Vec<u16>>()
+            };
+            let (responses, asking) =
+                tokio::join!(futures_util::future::join_all(waiting), answered);
+            for (name, response) in names.iter().zip(responses) {
+                assert_eq!(response.unwrap()[HEADER..], name[HEADER - 2..]);
+            }
+            assert!(asking[..MOST].iter().all(|port| *port == asking[0]), "{asking:?}");
+            assert_ne!(asking[MOST], asking[0], "there is no room for more");
+            ports.extend([asking[0], asking[MOST]]);
+            tokio::time::sleep(FRESH).await;
+        }
+        assert_ne!(ports[..2], ports[2..]);
+    }
+
+    #[tokio::test]
+    async fn who_is_not_there_is_not_waited_for() {
+        let (resolver, address) = resolver().await;
+        drop(resolver);
+        let resolvers = Resolvers::default();
+        let patience = Duration::from_secs(20);
+        let names = ["a.example.", "b.example."].map(question);
+        let ask = |name: usize| resolvers.ask(address, &names[name], true);
+        assert_eq!(timeout(patience, ask(0)).await.expect("it waits"), None);
+        let both = async { tokio::join!(ask(0), ask(1)) };
+        assert_eq!(timeout(patience, both).await.expect("they wait"), (None, None));
+    }
+
+    #[tokio::test]
+    async fn ports_are_closed_when_nobody_asks() {
+        let (_silent, address) = resolver().await;
+        let resolvers = Resolvers::default();
+        let www = question("www.example.");
+        let asked = resolvers.ask(address, &www, true);
+        assert!(timeout(Duration::from_millis(10), asked).await.is_err(), "it is silent");
+        let is_open = || locked(&resolvers.ports)[&address].strong_count() > 0;
+        assert!(is_open());
+        let begin = Instant::now();
+        while is_open() {
+            assert!(begin.elapsed() < Duration::from_secs(20), "it stays open");
+            tokio::time::sleep(FRESH / 5).await;
+        }
+    }
+}
