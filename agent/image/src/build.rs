@@ -17,41 +17,17 @@
 //! What always holds: a result is known by all that went into it, and by nothing else; a secret is in no key, no layer
 //! and no message; whoever drops a build stops it, and it leaves nothing but what its finished steps have made.
 
-mod apart;
-mod arguments;
-mod chmod;
-mod command;
-mod context;
+mod cache;
 mod copy;
-mod early;
 mod error;
-mod exchange;
-mod fetch;
-mod files;
-mod filter;
-mod find;
-mod gate;
-mod git;
-mod hashes;
-mod key;
-mod lay;
-mod listed;
-mod mask;
-mod owner;
-mod plan;
-mod put;
-mod report;
-mod result;
+mod layered_tree;
+mod output;
+mod progress;
 mod run;
-mod solver;
-mod stage;
+mod solve;
+mod source;
 #[cfg(test)]
 mod tests;
-mod tidy;
-mod tree;
-mod twins;
-mod workshop;
-mod write;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -65,29 +41,32 @@ use shoal_proto::v1::build_output::Kind;
 use shoal_proto::v1::{BuildDone, BuildProgress, BuildSpec, BuildWarning};
 use tokio::sync::{Semaphore, mpsc, watch};
 
-pub use context::Context;
 pub use error::BuildError;
-pub use listed::Listed;
 pub use run::{
     Command, CommandError, CommandMount, HostSocket, MountSource, NetworkMode, Output, Runner,
     Running,
 };
+pub use source::context::Context;
+pub use source::context_sync::Listed;
 
-pub(crate) use hashes::Hashes;
-pub(crate) use twins::Twins;
-pub(crate) use workshop::clear_all as clear_workshops;
+pub(crate) use cache::step_dedup::Twins;
+pub(crate) use copy::hash_cache::Hashes;
+pub(crate) use source::git_workdir::clear_all as clear_workshops;
 
-use crate::stop::Stop;
-use context::Opened;
-use report::Report;
-use result::Finished;
-use solver::Solver;
+use crate::task::cancel::Stop;
+use output::Finished;
+use progress::Report;
+use solve::solver::Solver;
+use source::context::Opened;
 
-use crate::aside::aside;
 use crate::error::ImageError;
-use crate::reference::Reference;
+use crate::oci::reference::Reference;
 use crate::registry::{Logins, Reach};
 use crate::store::{CachedFolder, CachedStep, ImageStore, PruneSteps};
+use crate::task::blocking::aside;
+use cache::remote;
+use solve::{builtin_args, solver};
+use source::context;
 
 /// What a Dockerfile is called unless somebody says a name.
 const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
@@ -126,7 +105,7 @@ impl ImageStore {
         let BuildRequest { spec, contexts, logins, ssh } = request;
         let (mut spec, report) = (Arc::new(spec), Report::new(progress));
         let names = names(&spec)?;
-        let exchange = exchange::Exchange::read(&spec)?;
+        let exchange = remote::Exchange::read(&spec)?;
         let commands = Arc::clone(&runner);
         let reach = Reach::of_strangers(Arc::new(move |address| commands.is_apart(address)));
         let (contexts, images) = self.open_contexts(&spec, contexts, &reach, &report).await?;
@@ -153,7 +132,7 @@ impl ImageStore {
         for (number, platform) in platforms.into_iter().enumerate() {
             let options = options(&spec, &platform, contexts.keys().chain(images.keys()));
             let plan = aside(|| file.plan(&options))?;
-            arguments::dated(Arc::make_mut(&mut spec), &plan.globals)?;
+            builtin_args::dated(Arc::make_mut(&mut spec), &plan.globals)?;
             if number == 0 {
                 let bases = self.bases(&plan);
                 let ignore = Some(&*contexts[""].ignore);
@@ -287,11 +266,11 @@ impl ImageStore {
         let given = match kind {
             Kind::None => return Ok(BuildDone::default()),
             Kind::Image => {
-                let keep = move |store: &Arc<_>| result::keep(store, images, &names);
+                let keep = move |store: &Arc<_>| output::keep(store, images, &names);
                 self.blocking("what was built", keep).await?
             }
             Kind::Oci | Kind::Docker => {
-                let write = move |store: &Arc<_>| result::archive(store, images, &names, output);
+                let write = move |store: &Arc<_>| output::archive(store, images, &names, output);
                 self.blocking("what was built", write).await?
             }
             Kind::Files => {
@@ -300,7 +279,7 @@ impl ImageStore {
                         Ok((stage.platform.clone(), stage.files.tree(store)?))
                     };
                     let trees = stages.iter().map(tree).collect::<Result<Vec<_>, ImageError>>()?;
-                    let written = result::files(&trees, epoch, output);
+                    let written = output::files(&trees, epoch, output);
                     written.map_err(|error| ImageError::Save(error.into()))
                 })
                 .await?;

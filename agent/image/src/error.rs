@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use shoal_proto::spec::platform::Platform;
 
-use crate::digest::Digest;
+use crate::archive::load::LoadError;
 use crate::layer::{LayerError, PackError};
-use crate::load::LoadError;
-use crate::manifest::ManifestError;
-use crate::reference::{Reference, ReferenceError};
+use crate::oci::digest::Digest;
+use crate::oci::manifest::ManifestError;
+use crate::oci::reference::{Reference, ReferenceError};
 use crate::registry::RegistryError;
 use shoal_files::truncate::excerpt;
 

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use shoal_fuzz::{Random, Target, fuzz};
 
-use crate::{Digest, Platform, Reference, manifest};
+use crate::oci::manifest;
+use crate::{Digest, Platform, Reference};
 
 /// A hundred thousand values, and the document itself.
 const MEMORY: usize = 48 << 20;

@@ -5,39 +5,39 @@
 //! when it returned without an error.
 
 mod attributes;
-mod bound;
-mod decode;
-mod directories;
+mod decompress;
+mod decompression_limit;
+mod dir_handles;
 mod extract;
-mod feed;
 #[cfg(test)]
 mod fuzz;
-mod growth;
 mod pack;
+mod pack_limit;
 mod path;
+mod stream_bridge;
 mod unpack;
 mod xz;
 
 use std::io;
 use std::sync::Arc;
 
-pub use decode::{Compression, decompress};
+pub use decompress::{Compression, decompress};
 pub use extract::ExtractError;
 pub use pack::PackError;
 pub use shoal_files::archive::TarError;
 
-pub(crate) use bound::Bound;
-pub(crate) use decode::{Foreign, PEEK};
-pub(crate) use directories::{OPAQUE, is_whiteout};
+pub(crate) use decompress::{Foreign, PEEK};
+pub(crate) use dir_handles::{OPAQUE, is_whiteout};
 pub(crate) use extract::{extract as extract_layer, extract_files};
-pub(crate) use feed::Feed;
 pub(crate) use pack::{attribute, pack_as, pack_own, pack_timeless};
+pub(crate) use pack_limit::Bound;
 pub(crate) use path::clean;
 pub(crate) use shoal_files::archive::{Archive, Kind};
 pub(crate) use shoal_files::free_space::{Room, has_room, missing, with_relief};
+pub(crate) use stream_bridge::Feed;
 pub(crate) use unpack::{Expected, Unpacked, unpack};
 
-use crate::digest::Digest;
+use crate::oci::digest::Digest;
 
 /// Why a layer was not taken.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -34,71 +34,47 @@
 //!
 //! One process at a time may open a folder; whoever opens it sees to that.
 
-mod arrivals;
-mod aside;
-mod assemble;
+mod archive;
 pub mod build;
-mod commit;
-mod digest;
 mod error;
-mod evict;
-mod flight;
 #[cfg(test)]
 mod fuzz;
-mod give;
-mod image;
-mod import;
-mod intake;
-mod inventory;
-mod json;
 mod layer;
-mod load;
-mod local;
-mod manifest;
-mod outline;
+mod manage;
+mod oci;
 mod peers;
-#[cfg(test)]
-mod power_cuts;
 mod progress;
-mod pull;
-mod push;
-mod reference;
 mod registry;
 mod remove;
-mod resolve;
-mod save;
-mod serve;
-mod shelf;
 mod signature;
-mod stop;
 mod store;
-mod supply;
-mod verify;
+mod task;
+mod transfer;
 
-pub use commit::CommitOptions;
-pub use digest::{Algorithm, Digest, DigestError};
+pub use archive::commit::CommitOptions;
+pub use archive::import::ImportOptions;
+pub use archive::load::{LoadError, Loaded};
 pub use error::ImageError;
-pub use give::{Given, Turn};
-pub use image::{HealthCheck, Image, ImageSummary};
-pub use import::ImportOptions;
-pub use inventory::Inventory;
 pub use layer::{Compression, ExtractError, LayerError, PackError, TarError, decompress};
-pub use load::{LoadError, Loaded};
-pub use local::{Details, LayerDetails, PruneOptions, Pruned};
-pub use manifest::{ManifestError, read_health_check};
-pub use outline::Outline;
+pub use manage::registry_blobs::{Incoming, Shelf};
+pub use manage::{Details, LayerDetails, PruneOptions, Pruned};
+pub use oci::digest::{Algorithm, Digest, DigestError};
+pub use oci::image::{HealthCheck, Image, ImageSummary};
+pub use oci::manifest::{ManifestError, read_health_check};
+pub use oci::manifest_refs::Outline;
+pub use oci::reference::{Reference, ReferenceError};
+pub use peers::upload::{Given, Turn};
 pub use peers::{KnownAs, Part, Peer, PeerError, Peers, Removal, Wanted};
 pub use progress::{LayerProgress, LayerState, PullEvent};
-pub use reference::{Reference, ReferenceError};
 pub use registry::{
     ClientCertificate, Credentials, HostConfig, Logins, Mirror, MirrorError, RegistryConfig,
     RegistryError,
 };
 pub use remove::{remove_file, remove_tree};
-pub use resolve::Pinned;
-pub use serve::OpenBlob;
-pub use shelf::{Incoming, Shelf};
 pub use shoal_proto::spec::platform::{Platform, PlatformError};
 pub use signature::{KeyError, PublicKey, Scope, Signers};
+pub use store::blob_reader::OpenBlob;
+pub use store::inventory::Inventory;
+pub use store::verify::Damage;
 pub use store::{CachedFolder, CachedStep, ImageStore, Parents, PruneSteps, Removed, Snapshot};
-pub use verify::Damage;
+pub use transfer::resolve::Pinned;

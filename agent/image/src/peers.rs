@@ -3,8 +3,9 @@
 //! Nothing that they say or send is believed. What comes from them is checked as what a registry sends, and one that
 //! stalls or lies costs a bounded time, after which others are asked.
 
-mod search;
-mod shunned;
+mod blob_search;
+mod denylist;
+pub(crate) mod upload;
 
 use std::collections::BTreeSet;
 
@@ -12,10 +13,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use shoal_proto::NodeId;
 
-pub(crate) use search::Search;
-pub(crate) use shunned::Shunned;
+pub(crate) use blob_search::Search;
+pub(crate) use denylist::Shunned;
 
-use crate::digest::Digest;
+use crate::oci::digest::Digest;
 use crate::store::Removed;
 
 /// Bytes that a node asks another for at once, and the most that one gives.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::digest::Digest;
+use crate::oci::digest::Digest;
 
 /// How often a waiter hears of progress.
 const TELL: Duration = Duration::from_millis(100);

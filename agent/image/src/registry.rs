@@ -4,24 +4,24 @@
 //! Whatever it hands out as a document has been checked against its digest; a blob's bytes are
 //! checked by whoever reads them.
 
-pub(crate) mod address;
 mod auth;
 mod backoff;
 mod blob;
 mod client;
 mod config;
 mod credentials;
-mod documents;
 mod error;
 mod login;
+mod manifests;
 mod mirror;
-mod reach;
-mod registries;
-mod route;
+mod pool;
+mod route_lookup;
 mod session;
 mod sources;
+mod ssrf_guard;
 mod tls;
 mod upload;
+pub(crate) mod url_fetch;
 
 pub use config::{ClientCertificate, HostConfig, RegistryConfig};
 pub use credentials::{Credentials, Logins};
@@ -29,8 +29,8 @@ pub use error::RegistryError;
 pub use mirror::{Mirror, MirrorError};
 
 pub(crate) use backoff::Backoff;
-pub(crate) use documents::Fetched;
-pub(crate) use reach::Reach;
-pub(crate) use registries::Registries;
+pub(crate) use manifests::Fetched;
+pub(crate) use pool::Registries;
 pub(crate) use session::Session;
 pub(crate) use sources::Sources;
+pub(crate) use ssrf_guard::Reach;

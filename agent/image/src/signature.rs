@@ -19,10 +19,10 @@ use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
 use shoal_proto::spec::image_name::{CLUSTER, DOCKER_HUB, split_registry};
 
-use crate::digest::Digest;
 use crate::error::ImageError;
-use crate::json;
-use crate::reference::{Reference, ReferenceError};
+use crate::oci::digest::Digest;
+use crate::oci::json;
+use crate::oci::reference::{Reference, ReferenceError};
 use crate::registry::{RegistryError, Sources};
 use crate::store::Inner;
 use proof::Proof;

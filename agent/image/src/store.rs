@@ -3,18 +3,26 @@
 //! Two locks, always in this order: the catalog's writer, then the content's state. Neither is
 //! held over an `.await`; whatever touches the disk runs on a blocking thread.
 
-mod caches;
-mod catalog;
+pub(crate) mod assemble;
+mod background_delete;
+pub(crate) mod blob_reader;
+mod build_cache;
+mod built_layers;
+mod cache_mounts;
 mod content;
 mod index;
-mod janitor;
+mod index_file;
+pub(crate) mod inflight_blobs;
+pub(crate) mod ingest;
+pub(crate) mod inventory;
 mod layout;
 mod lease;
-mod made;
+#[cfg(test)]
+pub(crate) mod power_loss_tests;
+mod retained_layers;
 mod snapshot;
 mod staging;
-mod steps;
-mod waiting;
+pub(crate) mod verify;
 
 use std::iter;
 use std::net::IpAddr;
@@ -25,37 +33,37 @@ use std::time::SystemTime;
 use shoal_proto::spec::platform::Platform;
 use tokio::sync::Semaphore;
 
-pub use caches::CachedFolder;
+pub use build_cache::{CachedStep, PruneSteps};
+pub use cache_mounts::CachedFolder;
 pub use index::Removed;
 pub use snapshot::{Parents, Snapshot};
-pub use steps::{CachedStep, PruneSteps};
 
-pub(crate) use caches::{Fill, Held, Like, Sharing};
+pub(crate) use build_cache::Made;
+pub(crate) use cache_mounts::{Fill, Held, Like, Sharing};
 pub(crate) use content::{Content, LayerBlob, use_now};
 pub(crate) use index::{Index, Record};
 pub(crate) use layout::names;
 pub(crate) use lease::Lease;
+pub(crate) use retained_layers::boot;
 pub(crate) use staging::Staging;
-pub(crate) use steps::Made;
-pub(crate) use waiting::boot;
 
 use crate::build::{Hashes, Twins, clear_workshops};
-use crate::digest::Digest;
 use crate::error::ImageError;
-use crate::flight::Flights;
-use crate::give::Turns;
-use crate::image::{Image, ImageSummary};
-use crate::intake::IntakeError;
-use crate::manifest;
+use crate::oci::digest::Digest;
+use crate::oci::image::{Image, ImageSummary};
+use crate::oci::manifest;
+use crate::oci::reference::Reference;
+use crate::peers::upload::Turns;
 use crate::peers::{Peers, Removal, Shunned};
 use crate::progress::{Board, Counter};
-use crate::reference::Reference;
 use crate::registry::{Logins, Registries, RegistryConfig};
-use caches::Caches;
-use catalog::Catalog;
-use janitor::Janitor;
+use crate::store::ingest::IntakeError;
+use crate::task::singleflight::Flights;
+use background_delete::Janitor;
+use build_cache::Steps;
+use cache_mounts::Caches;
+use index_file::Catalog;
 use layout::Layout;
-use steps::Steps;
 
 /// Pulls under way, by reference, platform and logins; each ends with an image's id.
 type Pulls = Flights<(String, Platform, Logins), Result<Digest, ImageError>, Board>;

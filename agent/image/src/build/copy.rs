@@ -1,5 +1,17 @@
 //! What is copied where: from a place in an origin, or a text of the Dockerfile's, to a destination in the layer.
 
+pub(super) mod cache_key;
+pub(super) mod chmod;
+pub(super) mod chown;
+pub(super) mod filter;
+pub(super) mod hash_cache;
+pub(super) mod instruction;
+pub(super) mod layer;
+pub(super) mod link_flag;
+pub(super) mod plan;
+pub(super) mod source_match;
+pub(super) mod write;
+
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
@@ -7,10 +19,10 @@ use rustix::fs::FileType;
 use shoal_files::kind;
 
 use super::error::CopyError;
-use super::filter::{Filter, Verdict};
-use super::plan::{Content, Item, Manner, Origin, Plan, modified};
-use super::tree::{Dir, Found, Place, Tree, fits};
-use crate::stop::Stop;
+use super::layered_tree::{Dir, Found, Place, Tree, fits};
+use crate::task::cancel::Stop;
+use filter::{Filter, Verdict};
+use plan::{Content, Item, Manner, Origin, Plan, modified};
 
 /// A folder that is being copied.
 struct Level {

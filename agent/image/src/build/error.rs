@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use shoal_dockerfile::{Diagnostic, Errors, Place};
 
-use super::tree::fits;
+use super::layered_tree::fits;
 use crate::error::ImageError;
 use shoal_files::truncate::excerpt;
 

@@ -1,5 +1,10 @@
 //! What runs the commands of a build. This crate knows images; containers are somebody else's.
 
+pub(super) mod command;
+pub(super) mod isolate_layer;
+pub(super) mod mount_stubs;
+pub(super) mod secret_mask;
+
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -12,8 +17,8 @@ use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::Ulimit;
 use tokio::sync::mpsc;
 
-use crate::digest::Digest;
 use crate::error::ImageError;
+use crate::oci::digest::Digest;
 use crate::store::{Held, Inner, Parents, Snapshot, Staging};
 
 /// Runs commands, each in a container of its own.

@@ -1,6 +1,6 @@
 //! Whole builds, with a runner that knows a few words instead of containers.
 
-mod known;
+mod buildkit_compat;
 
 use std::fs;
 use std::sync::Mutex;
@@ -11,6 +11,7 @@ use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildOutput, BuildSecret};
 
+use super::copy::hash_cache;
 use super::*;
 use crate::registry::RegistryConfig;
 
@@ -719,9 +720,9 @@ async fn a_layer_is_what_its_key_says_whatever_was_remembered() {
     let Some(bench) = Bench::new().await else { return };
     let path = bench.context().join("app");
     bench.write("app", "GOOD");
-    let sum = hashes::of_content(&fs::File::open(&path).unwrap(), &Stop::default()).unwrap();
+    let sum = hash_cache::of_content(&fs::File::open(&path).unwrap(), &Stop::default()).unwrap();
     bench.write("app", "EVIL");
-    let identity = hashes::Identity::of(&rustix::fs::stat(&path).unwrap());
+    let identity = hash_cache::Identity::of(&rustix::fs::stat(&path).unwrap());
     bench.store.inner.hashes.insert(identity, sum);
     let dockerfile = "FROM scratch\nCOPY app /\n";
     let error = bench.build(dockerfile).await.0.unwrap_err();

@@ -1,7 +1,7 @@
 //! Turns a tar archive into a layer's directory, in the form that overlayfs reads.
 //!
 //! Nothing is ever made outside the root, whatever the archive's paths and links say (see
-//! [`super::directories`]). A later entry replaces an earlier one of the same path, except that a
+//! [`super::dir_handles`]). A later entry replaces an earlier one of the same path, except that a
 //! directory stays and takes the new attributes.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use shoal_files::device;
 
 use super::Room;
 use super::attributes;
-use super::directories::{self, Directories};
+use super::dir_handles::{self, Directories};
 use super::path::{self, Name};
 use crate::remove::remove_tree;
 use shoal_files::archive::{Archive, Entry, Kind, TarError};
@@ -116,7 +116,7 @@ impl Extractor {
                 _ => Err(outside()),
             };
         }
-        let (parent, name) = directories::split(&path);
+        let (parent, name) = dir_handles::split(&path);
         let io = |source| failed(&path, source);
         // Each part of the path may be a directory that has to be made.
         let parts = path.iter().filter(|b| **b == b'/').count() as u64 + 1;
@@ -129,7 +129,7 @@ impl Extractor {
             Name::Meta => return Ok(()),
             Name::Opaque => {
                 let directory = self.directories.ensure(parent).map_err(io)?;
-                return directories::set_opaque(&directory).map_err(io);
+                return dir_handles::set_opaque(&directory).map_err(io);
             }
             Name::Whiteout(hidden) => {
                 let directory = self.directories.ensure(parent).map_err(io)?;
@@ -166,13 +166,13 @@ impl Extractor {
     }
 
     fn directory(&mut self, parent: &OwnedFd, path: &[u8], entry: &Entry) -> io::Result<()> {
-        let (_, name) = directories::split(path);
-        if directories::make(parent, name, true)? {
+        let (_, name) = dir_handles::split(path);
+        if dir_handles::make(parent, name, true)? {
             // It may have replaced a link that handles were opened through.
             self.directories.forget();
         }
         self.disinherit(parent, name)?;
-        let handle = Rc::new(directories::open_child(parent, name)?);
+        let handle = Rc::new(dir_handles::open_child(parent, name)?);
         attributes::apply(&handle, entry)?;
         self.directories.remember(path, &handle);
         self.remember_time(path, entry);
@@ -186,7 +186,7 @@ impl Extractor {
         path: &[u8],
         entry: &Entry,
     ) -> Result<(), ExtractError> {
-        let (_, name) = directories::split(path);
+        let (_, name) = dir_handles::split(path);
         let io = |source| failed(path, source);
         let flags =
             OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -247,16 +247,16 @@ impl Extractor {
         path: &[u8],
         entry: &Entry,
     ) -> Result<(), ExtractError> {
-        let (_, name) = directories::split(path);
+        let (_, name) = dir_handles::split(path);
         let missing =
             || ExtractError::HardLink { path: excerpt_of(path), target: excerpt_of(&entry.link) };
         let target = path::clean(&entry.link).ok_or_else(missing)?;
         if target == path {
             return Ok(());
         }
-        let (target_parent, target_name) = directories::split(&target);
+        let (target_parent, target_name) = dir_handles::split(&target);
         let absent = |error: io::Error| {
-            if directories::is(&error, Errno::NOENT) || directories::is(&error, Errno::NOTDIR) {
+            if dir_handles::is(&error, Errno::NOENT) || dir_handles::is(&error, Errno::NOTDIR) {
                 missing()
             } else {
                 failed(path, error)
@@ -349,11 +349,11 @@ impl Extractor {
     /// Times that can't be set any more belong to directories that a later entry replaced.
     fn set_times(&mut self) {
         for (path, mtime) in std::mem::take(&mut self.times) {
-            let (parent, name) = directories::split(&path);
+            let (parent, name) = dir_handles::split(&path);
             let handle = match (path.is_empty(), self.directories.existing(parent)) {
                 (true, root) => root,
                 (false, parent) => {
-                    parent.and_then(|parent| directories::open_child(&parent, name)).map(Rc::new)
+                    parent.and_then(|parent| dir_handles::open_child(&parent, name)).map(Rc::new)
                 }
             };
             if let Ok(handle) = handle {
@@ -385,11 +385,11 @@ fn write_but_zeros(file: &File, piece: &[u8], at: u64) -> io::Result<bool> {
 fn white_out(directory: &OwnedFd, name: &[u8]) -> io::Result<()> {
     let made = rustix::fs::mknodat(directory, name, FileType::CharacterDevice, Mode::empty(), 0);
     match made {
-        Err(Errno::EXIST) => match directories::open_child(directory, name) {
-            Ok(own) => directories::set_opaque(&own),
+        Err(Errno::EXIST) => match dir_handles::open_child(directory, name) {
+            Ok(own) => dir_handles::set_opaque(&own),
             Err(error)
-                if directories::is(&error, Errno::NOTDIR)
-                    || directories::is(&error, Errno::LOOP) =>
+                if dir_handles::is(&error, Errno::NOTDIR)
+                    || dir_handles::is(&error, Errno::LOOP) =>
             {
                 Ok(())
             }

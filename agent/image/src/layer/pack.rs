@@ -14,7 +14,7 @@ use rustix::fs::{FileType, Stat};
 use rustix::io::Errno;
 use shoal_files::{Entry, Folder, Packer, Source, Walk, kind};
 
-use super::directories::{OPAQUE, is_whiteout};
+use super::dir_handles::{OPAQUE, is_whiteout};
 use super::path::{self, Name};
 use shoal_files::truncate::excerpt_of;
 

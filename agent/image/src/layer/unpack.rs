@@ -17,13 +17,12 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 
 use tokio::sync::mpsc;
 
-use super::LayerError;
-use super::decode::{Compression, PEEK};
+use super::decompress::{Compression, PEEK};
 use super::extract::{ExtractError, extract};
-use super::feed::{Feed, FeedReader};
-use super::growth;
-use crate::digest::{Digest, Hasher};
-use crate::stop::Stop;
+use super::stream_bridge::{Feed, FeedReader};
+use super::{LayerError, decompression_limit};
+use crate::oci::digest::{Digest, Hasher};
+use crate::task::cancel::Stop;
 use shoal_files::archive::{Archive, TarError};
 
 const BLOCK: usize = 256 << 10;
@@ -170,7 +169,11 @@ fn pump(
             return Ok(true);
         }
         total += length as u64;
-        growth::check(packed.load(Ordering::Relaxed), total, growth::ANY_LAYER)?;
+        decompression_limit::check(
+            packed.load(Ordering::Relaxed),
+            total,
+            decompression_limit::ANY_LAYER,
+        )?;
         if full.send(Block::Data(block, length)).is_err() {
             return Ok(false);
         }

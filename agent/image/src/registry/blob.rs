@@ -5,8 +5,8 @@ use reqwest::header::{CONTENT_RANGE, RANGE};
 
 use super::client::{Answer, Ask, SLOWEST};
 use super::{Backoff, RegistryError, Session};
-use crate::digest::Digest;
 use crate::layer::Feed;
+use crate::oci::digest::Digest;
 use crate::progress::Counter;
 
 impl Session {

@@ -20,7 +20,7 @@ use reqwest::{Method, StatusCode, Url};
 
 use super::auth::Authorization;
 use super::config::{Trust, is_loopback};
-use super::reach::{Apart, Reach, Standing};
+use super::ssrf_guard::{Apart, Reach, Standing};
 use super::upload::Part;
 use super::{RegistryError, tls};
 

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::client;
-use super::reach::Near;
+use super::ssrf_guard::Near;
 use super::tls::is_authority;
-use crate::digest::Digest;
-use crate::reference::Reference;
+use crate::oci::digest::Digest;
+use crate::oci::reference::Reference;
 use shoal_files::truncate::excerpt;
 use shoal_proto::spec::image_name::CLUSTER;
 

@@ -138,7 +138,7 @@ mod tests {
                 None,
                 &Trust::default(),
                 std::sync::Arc::new(|_| false),
-                super::super::reach::Standing::VouchedFor,
+                super::super::ssrf_guard::Standing::VouchedFor,
             )
             .unwrap(),
             scopes: Vec::new(),

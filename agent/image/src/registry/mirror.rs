@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::reference::Reference;
+use crate::oci::reference::Reference;
 
 /// A place that has what a registry has: `mirror.lan:5000`, or with repositories below a name of its own
 /// `mirror.lan/hub`.

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 use tokio::sync::mpsc::Sender;
 
-use super::documents::Fetched;
+use super::manifests::Fetched;
 use super::{Logins, Registries, RegistryError, Session};
-use crate::digest::Digest;
 use crate::layer::Feed;
+use crate::oci::digest::Digest;
+use crate::oci::reference::Reference;
 use crate::progress::Counter;
-use crate::reference::Reference;
 
 /// A repository in all the places that have it.
 pub(crate) struct Sources {

@@ -12,8 +12,8 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 
 use super::client::{Answer, Ask, Body, SLOWEST};
 use super::{Backoff, RegistryError, Session};
-use crate::digest::Digest;
-use crate::manifest::Blob;
+use crate::oci::digest::Digest;
+use crate::oci::manifest::Blob;
 use crate::progress::{Counter, LayerState};
 
 const CHUNK_MIN_LENGTH: HeaderName = HeaderName::from_static("oci-chunk-min-length");

@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{BASE64, PublicKey, is_about, is_bundle};
-use crate::assemble::to_json;
-use crate::digest::Digest;
 use crate::error::ImageError;
-use crate::json;
+use crate::oci::digest::Digest;
+use crate::oci::json;
 use crate::peers::{Peers, Wanted};
+use crate::store::assemble::to_json;
 use crate::store::{Inner, Lease};
 
 /// Bytes of one: what a key has signed has 64 KiB at the most.

@@ -12,19 +12,19 @@ use std::time::{Duration, Instant, SystemTime};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use serde::{Deserialize, Serialize};
 
+use super::background_delete::Janitor;
 use super::index::{Index, Record};
-use super::janitor::Janitor;
 use super::layout::{Layout, names};
+use super::retained_layers;
 use super::snapshot::{self, Holding};
 use super::staging::Staging;
-use super::waiting;
-use crate::arrivals::Arrivals;
-use crate::aside::aside;
-use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::layer::{Compression, Unpacked};
-use crate::manifest::MAX_DOCUMENT;
-use crate::serve::OpenBlob;
+use crate::oci::digest::Digest;
+use crate::oci::manifest::MAX_DOCUMENT;
+use crate::store::blob_reader::OpenBlob;
+use crate::store::inflight_blobs::Arrivals;
+use crate::task::blocking::aside;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -406,7 +406,7 @@ impl Content {
             needed.extend(record.signatures.values());
         }
         needed.extend(state.snapshots.values().flat_map(|one| &one.parents.layers));
-        let spared = waiting::spared(&mut state.layers, &state.blobs, &needed);
+        let spared = retained_layers::spared(&mut state.layers, &state.blobs, &needed);
         needed.extend(&spared);
         let discard = |path: &Path| match self.janitor.discard(path) {
             Ok(()) => false,
@@ -463,7 +463,7 @@ fn describe(layout: &Layout, number: u64) -> Result<Option<(Digest, Layer)>, Ima
     let described: Option<Description> = serde_json::from_slice(&bytes).ok();
     let described = described.filter(|_| files.is_dir());
     Ok(described.map(|Description { diff_id, size, blob, is_made }| {
-        let waits = waiting::left_over(&layout.layer(number));
+        let waits = retained_layers::left_over(&layout.layer(number));
         (diff_id, Layer { number, size, blob, is_made, waits })
     }))
 }

@@ -7,11 +7,11 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use shoal_proto::spec::platform::Platform;
 
-use crate::digest::Digest;
 use crate::error::ImageError;
-use crate::image::ImageSummary;
+use crate::oci::digest::Digest;
+use crate::oci::image::ImageSummary;
+use crate::oci::reference::Reference;
 use crate::peers::KnownAs;
-use crate::reference::Reference;
 
 const VERSION: u32 = 6;
 /// Repositories that a layer is looked for in before it is sent: each is a question to the registry.

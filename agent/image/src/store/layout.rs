@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::digest::Digest;
 use crate::error::ImageError;
+use crate::oci::digest::Digest;
 
 /// The paths of one store.
 #[derive(Debug, Clone)]

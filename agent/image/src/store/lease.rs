@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Inner;
-use crate::digest::Digest;
+use crate::oci::digest::Digest;
 
 /// Keeps blobs and layers, which need not be here yet, from being collected. Dropped, it has what
 /// nobody else needs collected.

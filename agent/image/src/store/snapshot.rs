@@ -9,12 +9,12 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
+use super::background_delete::Janitor;
 use super::content::Content;
-use super::janitor::Janitor;
 use super::layout::{Layout, names};
-use crate::digest::Digest;
 use crate::error::ImageError;
-use crate::image::Image;
+use crate::oci::digest::Digest;
+use crate::oci::image::Image;
 
 /// The longest id; the folder's name must leave room in the mount's options.
 const MAX_ID: usize = 128;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::janitor::Janitor;
+use super::background_delete::Janitor;
 
 /// A folder in `tmp`. Dropped, it goes to the trash with everything that is still in it.
 #[derive(Debug)]

@@ -1,0 +1,8 @@
+//! Creates images from tar archives and container snapshots, and saves images as archives.
+//!
+//! May depend on `store` and the layers below it.
+
+pub(crate) mod commit;
+pub(crate) mod import;
+pub(crate) mod load;
+pub(crate) mod save;

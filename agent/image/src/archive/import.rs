@@ -1,0 +1,236 @@
+//! Imports: an image of one layer, made of a root file system's tar archive.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use oci_spec::image::Config;
+use serde_json::Value;
+use shoal_dockerfile::{RunConfig, change, exposed_ports};
+use shoal_proto::spec::platform::Platform;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::mpsc;
+
+use crate::archive::load::Incoming;
+use crate::error::ImageError;
+use crate::layer::{Expected, Feed, Foreign, LayerError, PEEK, Unpacked, decompress};
+use crate::oci::image::Image;
+use crate::oci::reference::Reference;
+use crate::store::assemble::{self, Documents, Step};
+use crate::store::ingest::{IntakeError, pump, receive};
+use crate::store::{ImageStore, Inner, Lease};
+use crate::task::cancel::Stop;
+
+const PIECE: usize = 256 << 10;
+const PIECES: usize = 8;
+
+/// What to make of an archive. Empty lists and nothings are left out of the image.
+#[derive(Debug, Clone)]
+pub struct ImportOptions {
+    /// The name and tag that the image gets; none: it has its id alone.
+    pub reference: Option<Reference>,
+    /// Arguments of the entrypoint, or the command if there is none.
+    pub cmd: Vec<String>,
+    /// What to run.
+    pub entrypoint: Vec<String>,
+    /// `NAME=VALUE`.
+    pub env: Vec<String>,
+    /// `8080/tcp`; tcp if it says nothing.
+    pub expose: Vec<String>,
+    /// Where to run it.
+    pub working_dir: Option<String>,
+    /// `USER[:GROUP]`, names or numbers.
+    pub user: Option<String>,
+    /// Anything.
+    pub labels: BTreeMap<String, String>,
+    /// What it runs on.
+    pub platform: Platform,
+    /// Instructions of a Dockerfile that change how it is run, such as `ENV A=b`.
+    pub changes: Vec<String>,
+    /// What its history says.
+    pub comment: String,
+}
+
+impl Default for ImportOptions {
+    /// An image for this host with nothing set.
+    fn default() -> Self {
+        Self {
+            reference: None,
+            cmd: Vec::new(),
+            entrypoint: Vec::new(),
+            env: Vec::new(),
+            expose: Vec::new(),
+            working_dir: None,
+            user: None,
+            labels: BTreeMap::new(),
+            platform: Platform::host(),
+            changes: Vec::new(),
+            comment: "imported from a tar archive".to_owned(),
+        }
+    }
+}
+
+impl ImportOptions {
+    /// The same with a name.
+    #[must_use]
+    pub fn new(reference: Reference) -> Self {
+        Self { reference: Some(reference), ..Self::default() }
+    }
+
+    fn check(&self) -> Result<(), ImageError> {
+        if let Some(named) = self.reference.as_ref().filter(|name| name.digest().is_some()) {
+            return Err(ImageError::NewName(named.clone()));
+        }
+        match self.env.iter().find(|entry| entry.find('=').is_none_or(|at| at == 0)) {
+            Some(entry) => Err(ImageError::Environment(entry.clone())),
+            None => Ok(()),
+        }
+    }
+
+    fn config(&self) -> Result<RunConfig, ImageError> {
+        let some = |list: &[String]| (!list.is_empty()).then(|| list.to_vec());
+        let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+        let port =
+            |text: &String| exposed_ports(text).ok_or_else(|| ImageError::Port(text.clone()));
+        let ports = self.expose.iter().map(port).collect::<Result<Vec<_>, _>>()?.concat();
+        let mut config = Config::default();
+        config.set_cmd(some(&self.cmd));
+        config.set_entrypoint(some(&self.entrypoint));
+        config.set_env(some(&self.env));
+        config.set_exposed_ports(some(&ports));
+        config.set_working_dir(text(&self.working_dir));
+        config.set_user(text(&self.user));
+        if !self.labels.is_empty() {
+            let labels: HashMap<_, _> = self.labels.clone().into_iter().collect();
+            config.set_labels(Some(labels));
+        }
+        let mut config = match serde_json::to_value(&config) {
+            Ok(Value::Object(config)) => config,
+            _ => RunConfig::new(),
+        };
+        change(&mut config, &self.changes)?;
+        Ok(config)
+    }
+}
+
+impl ImageStore {
+    /// Makes an image of a tar archive of a root file system, plain or compressed with gzip, zstd, xz
+    /// or bzip2. The name is taken from whatever image had it. Dropped, it leaves nothing behind.
+    ///
+    /// # Errors
+    ///
+    /// When an option is wrong, the archive can't be read or is damaged, or the disk is full.
+    pub async fn import(
+        &self,
+        mut reader: impl AsyncRead + Unpin + Send,
+        options: ImportOptions,
+    ) -> Result<Image, ImageError> {
+        options.check()?;
+        let config = options.config()?;
+        let name = options.reference.as_ref().map_or("an image".to_owned(), Reference::familiar);
+        let unread = |source: std::io::Error| {
+            let source = source.into();
+            ImageError::ImportRead { image: name.clone(), source }
+        };
+        let mut start = Vec::new();
+        let peeked = (&mut reader).take(PEEK as u64).read_to_end(&mut start).await;
+        peeked.map_err(unread)?;
+        let take = match Foreign::detect(&start) {
+            None => import_layer,
+            Some(_) => import_plain,
+        };
+        let (feed, source) = mpsc::channel(PIECES);
+        let stop = Stop::default();
+        let _waiting = stop.when_dropped();
+        let unpacking = self.inner.spawn(move |store| take(store, source, stop));
+        let read = send((&start[..]).chain(reader), &feed).await;
+        drop(feed);
+        let unpacked = unpacking
+            .await
+            .unwrap_or(Err(IntakeError::Other(ImageError::Interrupted(name.clone()))));
+        read.map_err(unread)?;
+        let (unpacked, lease) = unpacked.map_err(|failure| match failure {
+            IntakeError::Content(source) => ImageError::Import { image: name.clone(), source },
+            IntakeError::Other(error) => error,
+        })?;
+        self.blocking(&name, move |store| {
+            let mut whole = assemble::configuration_for(&options.platform);
+            whole.insert("config".to_owned(), config.into());
+            let step = Step { created_by: "", author: "", comment: &options.comment };
+            let documents = Documents {
+                config: assemble::configuration(whole, &[unpacked.diff_id], &step),
+                manifests: Vec::new(),
+                platform: options.platform.clone(),
+            };
+            let names: Vec<Reference> = options.reference.into_iter().collect();
+            let id = store.keep_image(documents, &names, None)?;
+            drop(lease);
+            tracing::info!(id = %id, "image imported");
+            store.image(&id)?.ok_or_else(|| ImageError::NotHere(id.to_string()))
+        })
+        .await
+    }
+}
+
+/// Sends all of a reader. An end is sent only after its last byte.
+pub(crate) async fn send(
+    mut reader: impl AsyncRead + Unpin,
+    feed: &mpsc::Sender<Feed>,
+) -> std::io::Result<()> {
+    loop {
+        let mut piece = BytesMut::with_capacity(PIECE);
+        let last = reader.read_buf(&mut piece).await? == 0;
+        let message = if last { Feed::End } else { Feed::Data(piece.freeze()) };
+        // Nobody reads any more: the other side says why.
+        if feed.send(message).await.is_err() || last {
+            return Ok(());
+        }
+    }
+}
+
+pub(crate) fn import_layer(
+    store: &Arc<Inner>,
+    source: mpsc::Receiver<Feed>,
+    stop: Stop,
+) -> Result<(Unpacked, Lease), IntakeError> {
+    let received = receive(&store.content, source, Expected { stop, ..Expected::default() })?;
+    let (blob, diff_id) = (received.layer.blob.clone(), received.layer.diff_id.clone());
+    let lease = Lease::new(store, vec![blob, diff_id]);
+    Ok((received.keep(&store.content)?, lease))
+}
+
+/// The same for an archive that is compressed as no layer can be: the layer is not compressed then.
+fn import_plain(
+    store: &Arc<Inner>,
+    source: mpsc::Receiver<Feed>,
+    stop: Stop,
+) -> Result<(Unpacked, Lease), IntakeError> {
+    let (feed, plain) = mpsc::channel(PIECES);
+    std::thread::scope(|scope| {
+        let decoding = scope.spawn(move || {
+            let plain = decompress(Incoming::new(source))?;
+            pump(plain, &feed).map_err(|error| LayerError::Packed(error.into()))
+        });
+        let imported = import_layer(store, plain, stop);
+        match decoding.join() {
+            Ok(Err(error)) => Err(IntakeError::Content(error)),
+            _ => imported,
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oci::digest::Digest;
+
+    #[test]
+    fn wrong_options_are_refused_before_anything_is_read() {
+        let mut options = ImportOptions::new("a".parse().unwrap());
+        options.env = vec!["PATH".to_owned()];
+        assert!(matches!(options.check(), Err(ImageError::Environment(_))));
+        let pinned = format!("a@{}", Digest::of(b""));
+        let options = ImportOptions::new(pinned.parse().unwrap());
+        assert!(matches!(options.check(), Err(ImageError::NewName(_))));
+    }
+}

@@ -1,0 +1,469 @@
+//! Loads archives of images: OCI layouts, and those that `docker save` has ever made.
+//!
+//! What an archive needs may come in any order, so its files are put aside first. Each layer is then checked and
+//! unpacked as one of a pull is, unless it is known.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use serde::Deserialize;
+use shoal_proto::spec::platform::Platform;
+use tokio::io::AsyncRead;
+use tokio::sync::mpsc;
+
+use crate::archive::import::send;
+use crate::archive::save::{FULL_NAME, REF_NAME};
+use crate::error::{ImageError, is_full};
+use crate::layer::{Archive, Expected, Feed, Kind, LayerError, Room, TarError, clean, decompress};
+use crate::oci::digest::Digest;
+use crate::oci::json::{self, JsonError};
+use crate::oci::manifest::{self, Document, MAX_DOCUMENT, Manifest, ManifestError};
+use crate::oci::reference::Reference;
+use crate::store::assemble::Documents;
+use crate::store::ingest::{IntakeError, receive_file};
+use crate::store::{ImageStore, Inner, Lease, Staging};
+use crate::task::cancel::Stop;
+use shoal_files::truncate::{excerpt, excerpt_of};
+
+const PIECES: usize = 8;
+const PIECE: usize = 256 << 10;
+/// Files of an archive: more than a thousand images have.
+const MAX_FILES: usize = 200_000;
+/// Bytes of their paths and links, which are kept in memory: each may have a megabyte.
+const MAX_NAMES: usize = 16 << 20;
+/// Bytes of their manifests and configurations, as often as they are named: all are read before the first image is kept.
+const MAX_DOCUMENTS: usize = 64 << 20;
+/// Its images: keeping one takes the longer the more there are.
+const MAX_IMAGES: usize = 2000;
+/// Links from one file to another that are followed.
+const MAX_LINKS: usize = 8;
+
+/// Why an archive of images is not taken.
+#[derive(Debug, Clone, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum LoadError {
+    #[error(
+        "it holds neither index.json nor manifest.json, so no images; \"ctl image import\" makes one of a root file system"
+    )]
+    NoImages,
+    #[error("it has no {0}, which it names")]
+    Missing(String),
+    #[error("{what} is not what its digest says: want {want}, got {got}")]
+    Digest { what: String, want: Digest, got: Digest },
+    #[error("its {what} can't be used: {source}")]
+    Document { what: String, source: ManifestError },
+    #[error("its layer {layer} is not taken: {source}")]
+    Layer { layer: String, source: LayerError },
+    #[error("it has no image for {wanted}")]
+    Platform { wanted: Platform },
+    #[error("it has more than {MAX_FILES} files, or very long names")]
+    TooMany,
+    #[error("it has more than {MAX_IMAGES} images")]
+    TooManyImages,
+    #[error("the manifests and configurations of its images have more than {} MiB together", MAX_DOCUMENTS >> 20)]
+    Documents,
+    #[error(transparent)]
+    Tar(#[from] TarError),
+    #[error(transparent)]
+    Packed(#[from] LayerError),
+}
+
+/// An image that an archive had.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loaded {
+    /// Its id.
+    pub id: Digest,
+    /// Names that it has been given, in their short form.
+    pub names: Vec<String>,
+    /// Those of them that meant another image until now, each with that one's id.
+    pub taken_from: BTreeMap<String, Digest>,
+}
+
+impl From<TarError> for ImageError {
+    fn from(error: TarError) -> Self {
+        LoadError::from(error).into()
+    }
+}
+
+impl ImageStore {
+    /// Takes in all images of an archive, plain or compressed. Their names are taken from
+    /// whatever images had them. Of an image for several platforms, this host's is taken.
+    ///
+    /// # Errors
+    ///
+    /// When the archive can't be read, is damaged or holds no images, or the disk is full. Images before the
+    /// one that failed are kept.
+    pub async fn load(
+        &self,
+        reader: impl AsyncRead + Unpin + Send,
+    ) -> Result<Vec<Loaded>, ImageError> {
+        let (feed, source) = mpsc::channel(PIECES);
+        let stop = Stop::default();
+        let _waiting = stop.when_dropped();
+        let loading = self.inner.spawn(move |store| load(store, source, stop));
+        let read = send(reader, &feed).await;
+        drop(feed);
+        let loaded = loading.await;
+        read.map_err(|error| ImageError::LoadRead(error.into()))?;
+        loaded.unwrap_or_else(|_| Err(ImageError::Interrupted("to load".to_owned())))
+    }
+}
+
+fn load(
+    store: &Arc<Inner>,
+    source: mpsc::Receiver<Feed>,
+    stop: Stop,
+) -> Result<Vec<Loaded>, ImageError> {
+    let files = Files::take(store, Incoming::new(source), stop)?;
+    let images = files.images()?;
+    if images.len() > MAX_IMAGES {
+        return Err(LoadError::TooManyImages.into());
+    }
+    let keep = |image: Packed| {
+        files.stop.check().map_err(|_| ImageError::Interrupted("to load".to_owned()))?;
+        image.keep(store, &files)
+    };
+    images.into_iter().map(keep).collect()
+}
+
+/// The bytes of a feed. One that stops without an end is an error.
+pub(crate) struct Incoming {
+    source: mpsc::Receiver<Feed>,
+    current: Bytes,
+    ended: bool,
+}
+
+impl Incoming {
+    pub(crate) fn new(source: mpsc::Receiver<Feed>) -> Self {
+        Self { source, current: Bytes::new(), ended: false }
+    }
+}
+
+impl Read for Incoming {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() && !self.ended {
+            match self.source.blocking_recv() {
+                Some(Feed::Data(bytes)) => self.current = bytes,
+                Some(Feed::End) => self.ended = true,
+                None => return Err(io::ErrorKind::UnexpectedEof.into()),
+            }
+        }
+        let length = buffer.len().min(self.current.len());
+        self.current.copy_to_slice(&mut buffer[..length]);
+        Ok(length)
+    }
+}
+
+/// What an archive's paths lead to.
+enum Place {
+    /// A file that was put aside, by its number.
+    File(u64),
+    /// Another path: older archives have a layer that images share once.
+    Link(Vec<u8>),
+}
+
+impl Place {
+    /// Bytes that it keeps in memory.
+    fn length(&self) -> usize {
+        match self {
+            Self::File(_) => 0,
+            Self::Link(target) => target.len(),
+        }
+    }
+}
+
+/// An archive's files.
+struct Files {
+    staging: Staging,
+    places: BTreeMap<Vec<u8>, Place>,
+    /// Bytes of documents that were read.
+    read: Cell<usize>,
+    stop: Stop,
+}
+
+impl Files {
+    fn take(store: &Inner, source: Incoming, stop: Stop) -> Result<Self, ImageError> {
+        let staging = store.content.staging()?;
+        let mut files =
+            Self { staging, places: BTreeMap::new(), read: Cell::new(0), stop: stop.clone() };
+        let plain = decompress(source).map_err(LoadError::from)?;
+        let mut archive = Archive::new(BufReader::with_capacity(PIECE, stop.around(plain)));
+        let (mut room, mut names) = (Room::new(), 0);
+        // One that is there twice counts as it is the last time.
+        let mut numbers = 0..MAX_FILES as u64;
+        while let Some(entry) = archive.next().map_err(LoadError::from)? {
+            let number = numbers.next().ok_or(LoadError::TooMany)?;
+            let Some(path) = clean(&entry.path) else { continue };
+            let place = match entry.kind {
+                Kind::File => {
+                    let path = files.aside(number);
+                    let io = |error: io::Error| match is_full(&error) {
+                        true => ImageError::DiskFull { path: store.content.layout().root().into() },
+                        false => ImageError::io("write", &path, error),
+                    };
+                    let mut file = File::create_new(&path).map_err(io)?;
+                    room.take(&file, Room::OF_A_NAME).map_err(io)?;
+                    archive.data(|piece| {
+                        room.take(&file, piece.len() as u64).map_err(io)?;
+                        file.write_all(piece).map_err(io)
+                    })?;
+                    Place::File(number)
+                }
+                Kind::HardLink => Place::Link(entry.link),
+                Kind::Symlink => {
+                    let parent = path.iter().rposition(|b| *b == b'/').map_or(0, |slash| slash + 1);
+                    Place::Link([&path[..parent], &entry.link].concat())
+                }
+                _ => continue,
+            };
+            names += path.len() + place.length();
+            if names > MAX_NAMES {
+                return Err(LoadError::TooMany.into());
+            }
+            files.places.insert(path, place);
+        }
+        archive.drain().map_err(LoadError::from)?;
+        Ok(files)
+    }
+
+    fn aside(&self, number: u64) -> PathBuf {
+        self.staging.path().join(number.to_string())
+    }
+
+    /// The file at a path of the archive's.
+    fn find(&self, path: &str) -> Option<PathBuf> {
+        let mut path = clean(path.as_bytes())?;
+        for _ in 0..MAX_LINKS {
+            match self.places.get(&path)? {
+                Place::File(number) => return Some(self.aside(*number)),
+                Place::Link(target) => path = clean(target)?,
+            }
+        }
+        None
+    }
+
+    /// A document at a path; nothing when there is none.
+    fn read(&self, path: &str) -> Result<Option<Bytes>, ImageError> {
+        let Some(place) = self.find(path) else { return Ok(None) };
+        let mut bytes = Vec::new();
+        let read =
+            File::open(&place).and_then(|file| file.take(MAX_DOCUMENT + 1).read_to_end(&mut bytes));
+        read.map_err(|error| ImageError::io("read", &place, error))?;
+        if bytes.len() as u64 > MAX_DOCUMENT {
+            let source = ManifestError::Json(format!("it is longer than {MAX_DOCUMENT} bytes"));
+            return Err(LoadError::Document { what: excerpt(path), source }.into());
+        }
+        self.read.update(|read| read + bytes.len());
+        if self.read.get() > MAX_DOCUMENTS {
+            return Err(LoadError::Documents.into());
+        }
+        Ok(Some(bytes.into()))
+    }
+
+    fn document(&self, path: &str) -> Result<Bytes, ImageError> {
+        self.read(path)?.ok_or_else(|| LoadError::Missing(excerpt(path)).into())
+    }
+
+    /// A document that has been checked.
+    fn blob(&self, digest: &Digest) -> Result<Bytes, ImageError> {
+        let bytes = self.document(&place(digest))?;
+        if digest.matches(&bytes) {
+            return Ok(bytes);
+        }
+        let (want, got) = (digest.clone(), Digest::of(&bytes));
+        Err(LoadError::Digest { what: place(digest), want, got }.into())
+    }
+
+    /// All images, by whichever of the two lists there is; names by both.
+    fn images(&self) -> Result<Vec<Packed>, ImageError> {
+        let docker = match self.read("manifest.json")? {
+            Some(bytes) => read_json::<Vec<Docker>>("manifest.json", &bytes)?,
+            None => Vec::new(),
+        };
+        let Some(index) = self.read("index.json")? else {
+            if docker.is_empty() {
+                return Err(LoadError::NoImages.into());
+            }
+            return docker.iter().map(|image| self.docker(image)).collect();
+        };
+        let mut images: Vec<Packed> = Vec::new();
+        for entry in read_json::<Layout>("index.json", &index)?.manifests {
+            let image = self.oci(&entry)?;
+            // One that has several names is there as often.
+            match images.iter_mut().find(|other| other.config == image.config) {
+                Some(other) => other.names.extend(image.names),
+                None => images.push(image),
+            }
+        }
+        for image in &docker {
+            let config = self.document(&image.config)?;
+            if let Some(known) = images.iter_mut().find(|known| known.config.1 == config) {
+                known.names.extend(image.names());
+            }
+        }
+        Ok(images)
+    }
+
+    fn docker(&self, image: &Docker) -> Result<Packed, ImageError> {
+        let config = self.document(&image.config)?;
+        let config = (Digest::of(&config), config);
+        let layers = image.layers.iter().map(|path| (path.clone(), None)).collect();
+        Ok(Packed { names: image.names(), config, manifests: Vec::new(), layers })
+    }
+
+    fn oci(&self, entry: &Descriptor) -> Result<Packed, ImageError> {
+        let top = self.blob(&entry.digest)?;
+        let mut manifests = vec![(entry.digest.clone(), top.clone())];
+        let read = |digest: &Digest, kind: Option<&str>, bytes: &Bytes| {
+            manifest::read(kind, bytes)
+                .map_err(|source| LoadError::Document { what: place(digest), source })
+        };
+        let manifest = match read(&entry.digest, entry.media_type.as_deref(), &top)? {
+            Document::Manifest(manifest) => manifest,
+            Document::Index(index) => {
+                let wanted = Platform::host();
+                let chosen = index.choose(&wanted).ok_or(LoadError::Platform { wanted })?;
+                let own = self.blob(&chosen.digest)?;
+                manifests.insert(0, (chosen.digest.clone(), own.clone()));
+                match read(&chosen.digest, None, &own)? {
+                    Document::Manifest(manifest) => manifest,
+                    Document::Index(_) => {
+                        let source = ManifestError::Type("an index in an index".to_owned());
+                        return Err(
+                            LoadError::Document { what: place(&chosen.digest), source }.into()
+                        );
+                    }
+                }
+            }
+        };
+        let Manifest { config, layers } = manifest;
+        let layers = layers
+            .into_iter()
+            .map(|layer| (place(&layer.digest), Some((layer.digest, layer.size))));
+        let layers = layers.collect();
+        let config = (config.digest.clone(), self.blob(&config.digest)?);
+        Ok(Packed { names: entry.names(), config, manifests, layers })
+    }
+}
+
+/// An image as an archive has it.
+struct Packed {
+    names: Vec<Reference>,
+    config: (Digest, Bytes),
+    /// With their digests, its own first; none in Docker's form.
+    manifests: Vec<(Digest, Bytes)>,
+    /// Where they are in the archive, and what their blobs must be; lowest first.
+    layers: Vec<(String, Option<(Digest, u64)>)>,
+}
+
+impl Packed {
+    fn keep(mut self, store: &Arc<Inner>, files: &Files) -> Result<Loaded, ImageError> {
+        let document = |source| LoadError::Document { what: "configuration".to_owned(), source };
+        let (_, diff_ids) = manifest::read_config(&self.config.1).map_err(document)?;
+        if self.layers.len() != diff_ids.len() {
+            let (layers, diff_ids) = (self.layers.len(), diff_ids.len());
+            return Err(document(ManifestError::Layers { layers, diff_ids }).into());
+        }
+        let _lease = Lease::new(store, diff_ids.clone());
+        for ((path, blob), diff_id) in self.layers.drain(..).zip(diff_ids) {
+            if store.content.layer_blob(&diff_id).is_none() {
+                let file = files.find(&path).ok_or_else(|| LoadError::Missing(excerpt(&path)))?;
+                keep_layer(
+                    store,
+                    &path,
+                    &file,
+                    Expected { blob, diff_id: Some(diff_id), stop: files.stop.clone() },
+                )?;
+            }
+        }
+        let mut names = self.names;
+        names.sort_by_key(ToString::to_string);
+        names.dedup();
+        let documents = Documents {
+            config: self.config,
+            manifests: self.manifests,
+            platform: Platform::host(),
+        };
+        let before = store.catalog.current();
+        let id = store.keep_image(documents, &names, None)?;
+        let holders =
+            names.iter().filter_map(|name| Some((name.familiar(), before.by_reference(name)?)));
+        let taken_from = holders.filter(|(_, holder)| *holder != id).collect();
+        tracing::info!(id = %id, "image loaded");
+        Ok(Loaded { id, names: names.iter().map(Reference::familiar).collect(), taken_from })
+    }
+}
+
+fn keep_layer(
+    store: &Arc<Inner>,
+    name: &str,
+    file: &Path,
+    expected: Expected,
+) -> Result<(), ImageError> {
+    let received =
+        receive_file(&store.content, file, expected).map_err(|failure| match failure {
+            IntakeError::Content(source) => {
+                LoadError::Layer { layer: excerpt(name), source }.into()
+            }
+            IntakeError::Other(error) => error,
+        })?;
+    let _lease = Lease::new(store, vec![received.layer.blob.clone()]);
+    received.keep(&store.content).map(drop)
+}
+
+fn place(digest: &Digest) -> String {
+    format!("blobs/{}", digest.as_str().replace(':', "/"))
+}
+
+fn read_json<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, LoadError> {
+    json::read(bytes).map_err(|error: JsonError| LoadError::Document {
+        what: what.to_owned(),
+        source: ManifestError::Json(excerpt_of(error.to_string().as_bytes())),
+    })
+}
+
+/// A line of Docker's `manifest.json`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Docker {
+    config: String,
+    repo_tags: Option<Vec<String>>,
+    layers: Vec<String>,
+}
+
+impl Docker {
+    fn names(&self) -> Vec<Reference> {
+        let names = self.repo_tags.iter().flatten().filter_map(|name| name.parse().ok());
+        names.filter(|name: &Reference| name.digest().is_none()).collect()
+    }
+}
+
+/// An OCI layout's `index.json`, as far as it is needed.
+#[derive(Deserialize)]
+struct Layout {
+    manifests: Vec<Descriptor>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Descriptor {
+    media_type: Option<String>,
+    digest: Digest,
+    #[serde(default)]
+    annotations: BTreeMap<String, String>,
+}
+
+impl Descriptor {
+    /// Tools write a whole name or a tag alone, which names no image.
+    fn names(&self) -> Vec<Reference> {
+        let full = self.annotations.get(FULL_NAME);
+        let short = self.annotations.get(REF_NAME).filter(|name| name.contains([':', '/']));
+        let name = full.or(short).and_then(|name| name.parse::<Reference>().ok());
+        name.filter(|name| name.digest().is_none()).into_iter().collect()
+    }
+}

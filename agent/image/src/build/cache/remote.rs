@@ -1,0 +1,340 @@
+//! What steps have made, passed on from node to node by registries: images that say which steps their layers are of.
+//!
+//! `type=inline` says it in the image that is built, as BuildKit's does, in words of our own; `type=registry` makes an
+//! image of nothing else, which has the layers of all steps. Either is read by `--cache-from`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use shoal_proto::spec::platform::Platform;
+use shoal_proto::v1::{BuildSpec, BuildWarning};
+
+use crate::build::error::BuildError;
+use crate::build::output::Finished;
+use crate::build::progress::Report;
+use crate::build::solve::builtin_args;
+use crate::error::ImageError;
+use crate::oci::digest::Digest;
+use crate::oci::image::Image;
+use crate::oci::manifest::MAX_LAYERS;
+use crate::oci::reference::Reference;
+use crate::registry::Logins;
+use crate::store::assemble::{Documents, configuration_for};
+use crate::store::{ImageStore, Inner, Lease, Made};
+
+/// Where an image's configuration has it.
+const KEY: &str = "shoal.build.steps";
+
+/// A step, and what it is found by.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::build) struct Told {
+    pub(in crate::build) keys: Vec<Digest>,
+    pub(in crate::build) made: Made,
+}
+
+/// All steps of a build whose results are known.
+pub(in crate::build) type Steps = Arc<Mutex<Vec<Told>>>;
+
+/// What cache images say that steps have made. Nobody can check that, so it counts only for the build that names them:
+/// all others would trust whoever has written them.
+#[derive(Default)]
+pub(in crate::build) struct Imported {
+    made: BTreeMap<Digest, Arc<Made>>,
+    about: BTreeSet<Digest>,
+    /// Keep their layers.
+    leases: Vec<Lease>,
+}
+
+impl Imported {
+    /// What the first of the keys leads to that is known.
+    pub(in crate::build) fn find(&self, keys: &[Digest]) -> Option<Made> {
+        keys.iter().find_map(|key| self.made.get(key).map(|made| Made::clone(made)))
+    }
+
+    /// Whether there is a step that does the same, on whatever.
+    pub(in crate::build) fn knows_step(&self, about: &Digest) -> bool {
+        self.about.contains(about)
+    }
+
+    /// What was there before counts first.
+    fn add(&mut self, (steps, lease): (Vec<Told>, Lease)) {
+        for Told { keys, made } in steps {
+            self.about.insert(made.about.clone());
+            let made = Arc::new(made);
+            for key in keys {
+                self.made.entry(key).or_insert_with(|| Arc::clone(&made));
+            }
+        }
+        self.leases.push(lease);
+    }
+}
+
+/// With whom.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::build) struct Exchange {
+    from: Vec<Reference>,
+    to: Vec<Target>,
+    inline: bool,
+}
+
+/// Where the results of steps are sent.
+#[derive(Debug, PartialEq, Eq)]
+struct Target {
+    name: Reference,
+    /// What is built counts without it as well (`ignore-error=true`).
+    is_optional: bool,
+}
+
+impl Exchange {
+    /// Reads `--cache-from` and `--cache-to`.
+    pub(in crate::build) fn read(spec: &BuildSpec) -> Result<Self, BuildError> {
+        let mut exchange = Self { inline: builtin_args::is_inline(spec), ..Self::default() };
+        for text in &spec.cache_from {
+            match Entry::read(text)? {
+                Entry { kind, name: Some(name), .. } if kind != "inline" => {
+                    exchange.from.push(name);
+                }
+                _ => {
+                    return Err(refused("--cache-from", text, "type=registry,ref=NAME, or a name"));
+                }
+            }
+        }
+        for text in &spec.cache_to {
+            match Entry::read(text)? {
+                Entry { kind: "inline", name: None, .. } => exchange.inline = true,
+                Entry { kind: "registry", name: Some(name), is_optional } => {
+                    exchange.to.push(Target { name, is_optional });
+                }
+                _ => {
+                    let want = "type=inline or type=registry,ref=NAME";
+                    return Err(refused("--cache-to", text, want));
+                }
+            }
+        }
+        Ok(exchange)
+    }
+
+    /// Takes in what others have made. Without it there is more to do, and nothing is wrong.
+    pub(in crate::build) async fn import(
+        &self,
+        store: &ImageStore,
+        logins: &Logins,
+        report: &Report,
+    ) -> Imported {
+        let mut imported = Imported::default();
+        for name in &self.from {
+            let pulled = store.pull(name, &Platform::host(), logins, |_| ()).await;
+            let taken = match pulled {
+                Ok(image) => {
+                    store.blocking("the build cache", move |store| read(store, &image)).await
+                }
+                Err(error) => Err(error),
+            };
+            match taken {
+                Ok(steps) => imported.add(steps),
+                Err(error) => {
+                    let message = format!("--cache-from {}: {error}", name.familiar());
+                    report.warn(BuildWarning { message, ..BuildWarning::default() }).await;
+                }
+            }
+        }
+        imported
+    }
+
+    /// Says in an image which steps its layers are of.
+    pub(in crate::build) fn add_inline(&self, image: &mut Finished, told: &Steps) {
+        if !self.inline {
+            return;
+        }
+        let mut own = all(told);
+        own.retain(|step| {
+            step.made.layer.as_ref().is_none_or(|layer| image.layers.contains(layer))
+        });
+        if let Ok(Value::Object(mut config)) = serde_json::from_slice(&image.config.1) {
+            config.insert(KEY.to_owned(), json!(own));
+            let bytes: Bytes = Value::from(config).to_string().into();
+            image.config = (Digest::of(&bytes), bytes);
+        }
+    }
+
+    /// Sends registries the results of all steps.
+    pub(in crate::build) async fn export(
+        &self,
+        store: &ImageStore,
+        logins: &Logins,
+        told: &Steps,
+        report: &Report,
+    ) -> Result<(), BuildError> {
+        for Target { name, is_optional } in &self.to {
+            let (steps, own) = (all(told), name.clone());
+            let keep = move |store: &Arc<Inner>| keep(store, steps, &own);
+            let sent = async {
+                store.blocking("the build cache", keep).await?;
+                store.push(name, logins, |_| ()).await
+            };
+            let Err(source) = sent.await else { continue };
+            let error = BuildError::Cache { name: name.familiar(), source: Box::new(source) };
+            if !is_optional {
+                return Err(error);
+            }
+            let message = error.to_string();
+            report.warn(BuildWarning { message, ..BuildWarning::default() }).await;
+        }
+        Ok(())
+    }
+}
+
+/// In an order that does not depend on which stage was first.
+fn all(told: &Steps) -> Vec<Told> {
+    let mut all = told.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    all.sort_by(|a, b| a.keys.cmp(&b.keys));
+    all.dedup_by(|a, b| a.keys == b.keys);
+    all
+}
+
+/// `NAME`, or `type=TYPE,ref=NAME`.
+struct Entry<'a> {
+    kind: &'a str,
+    name: Option<Reference>,
+    is_optional: bool,
+}
+
+impl<'a> Entry<'a> {
+    fn read(text: &'a str) -> Result<Self, BuildError> {
+        let (mut kind, mut name, mut is_optional) = ("registry", None, false);
+        if !text.contains('=') {
+            name = Some(text);
+        }
+        for (key, value) in text.split(',').filter_map(|field| field.split_once('=')) {
+            match key {
+                "type" => kind = value,
+                "ref" => name = Some(value),
+                "ignore-error" => is_optional = value == "true",
+                // BuildKit's, for what is done here in one way: all steps, compressed with gzip.
+                "mode" | "compression" | "compression-level" | "force-compression"
+                | "oci-mediatypes" | "image-manifest" => {}
+                _ => return Err(BuildError::Request(format!("{text:?}: {key:?} is unknown"))),
+            }
+        }
+        let name = name.map(str::parse).transpose().map_err(ImageError::from)?;
+        Ok(Self { kind, name, is_optional })
+    }
+}
+
+fn refused(option: &str, text: &str, want: &str) -> BuildError {
+    BuildError::Request(format!("{option} {text:?} is not supported: want {want}"))
+}
+
+/// The steps that an image tells of, with what keeps their layers. Those are its own: it has no say in others.
+fn read(store: &Arc<Inner>, image: &Image) -> Result<(Vec<Told>, Lease), ImageError> {
+    let lease = Lease::new(store, image.layers.clone());
+    let config: Map<String, Value> =
+        serde_json::from_slice(&store.content.read_blob(&image.id)?).unwrap_or_default();
+    let steps = config.get(KEY).cloned().unwrap_or_default();
+    let mut steps: Vec<Told> = serde_json::from_value(steps).unwrap_or_default();
+    steps.retain(|step| step.made.layer.as_ref().is_none_or(|layer| image.layers.contains(layer)));
+    Ok((steps, lease))
+}
+
+/// Makes an image of the steps' layers, to be pushed.
+fn keep(store: &Arc<Inner>, mut steps: Vec<Told>, name: &Reference) -> Result<(), ImageError> {
+    let mut layers = Vec::new();
+    steps.retain(|step| match &step.made.layer {
+        Some(layer) if layers.contains(layer) => true,
+        Some(layer) if layers.len() < MAX_LAYERS => {
+            layers.push(layer.clone());
+            true
+        }
+        Some(_) => false,
+        None => true,
+    });
+    let platform = Platform::host();
+    let mut config = configuration_for(&platform);
+    config.insert("rootfs".to_owned(), json!({"type": "layers", "diff_ids": layers}));
+    config.insert(KEY.to_owned(), json!(steps));
+    let bytes: Bytes = Value::from(config).to_string().into();
+    let config = (Digest::of(&bytes), bytes);
+    let _lease = Lease::new(store, layers);
+    let documents = Documents { config, manifests: Vec::new(), platform };
+    store.keep_image(documents, std::slice::from_ref(name), None).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use oci_spec::image::ImageConfiguration;
+
+    use super::*;
+    use crate::registry::RegistryConfig;
+
+    fn parse(from: &[&str], to: &[&str]) -> Result<Exchange, BuildError> {
+        let texts = |all: &[&str]| all.iter().map(|&text| text.to_owned()).collect();
+        let (cache_from, cache_to) = (texts(from), texts(to));
+        Exchange::read(&BuildSpec { cache_from, cache_to, ..BuildSpec::default() })
+    }
+
+    #[test]
+    fn caches_are_images_and_others_are_refused() {
+        let name: Reference = "registry.lan/cache:1".parse().unwrap();
+        let both = parse(
+            &["registry.lan/cache:1", "type=registry,ref=registry.lan/cache:1"],
+            &["type=inline", "type=registry,ref=registry.lan/cache:1,mode=max,ignore-error=true"],
+        );
+        let to = vec![Target { name: name.clone(), is_optional: true }];
+        let want = Exchange { from: vec![name.clone(), name], to, inline: true };
+        assert_eq!(both.unwrap(), want);
+        for (from, to) in [
+            (&["type=gha"][..], &[][..]),
+            (&[], &["type=local,dest=x"]),
+            (&[], &["type=s3,ref=a"]),
+            (&[], &["registry.lan/cache:1,x=y"]),
+        ] {
+            assert!(parse(from, to).is_err(), "{from:?} {to:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_image_has_a_say_in_its_own_layers_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
+        let digests =
+            ["own", "other", "own step", "other step"].map(|text| Digest::of(text.as_bytes()));
+        let [own, other, first, second] = digests;
+        let step = |key: &Digest, layer: &Digest| Told {
+            keys: vec![key.clone()],
+            made: Made {
+                description: "RUN make".to_owned(),
+                layer: Some(layer.clone()),
+                created: SystemTime::UNIX_EPOCH,
+                about: key.clone(),
+            },
+        };
+        let mut config = configuration_for(&Platform::host());
+        config.insert("rootfs".to_owned(), json!({"type": "layers", "diff_ids": [own]}));
+        config.insert(KEY.to_owned(), json!([step(&first, &own), step(&second, &other)]));
+        let config = Value::from(config).to_string();
+        let id = Digest::of(config.as_bytes());
+        store.inner.content.write_blob(&id, config.as_bytes()).unwrap();
+        let image = Image {
+            id,
+            config: ImageConfiguration::default(),
+            health_check: None,
+            layers: vec![own.clone()],
+            manifest_digest: own.clone(),
+            platform: Platform::host(),
+            tags: Vec::new(),
+            digests: Vec::new(),
+            size: 0,
+        };
+        let mut imported = Imported::default();
+        imported.add(read(&store.inner, &image).unwrap());
+        let found = imported.find(&[second.clone(), first.clone()]).unwrap();
+        assert_eq!(found.layer, Some(own));
+        assert!(imported.knows_step(&first) && !imported.knows_step(&second));
+        assert!(store.inner.find_step(&[first]).is_none(), "others would trust it");
+    }
+}

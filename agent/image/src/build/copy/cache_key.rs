@@ -1,0 +1,106 @@
+//! What a layer of copied files depends on.
+
+use std::collections::HashMap;
+use std::os::unix::ffi::OsStrExt;
+
+use rustix::fs::FileType;
+use sha2::{Digest as _, Sha256};
+use shoal_files::{Attributes, Source};
+
+use super::hash_cache::{self, Hashes, Sum};
+use super::plan::{Content, Item, Plan};
+use crate::build::error::CopyError;
+
+impl Plan {
+    /// The hash of a file, by its number, after [`Self::key`].
+    pub(in crate::build) fn sum(&self, number: usize) -> Option<&Sum> {
+        self.sums.get()?.get(&number)
+    }
+
+    /// What the layer depends on. Times don't count: the same files are the same, whenever they were written.
+    pub(in crate::build) fn key(&self, hashes: &Hashes) -> Result<Sum, CopyError> {
+        let sums = self.sums(hashes)?;
+        let sums = self.sums.get_or_init(|| sums);
+        let mut hasher = Sha256::new();
+        for (number, (path, item)) in self.items.iter().enumerate() {
+            let mut add = |bytes: &[u8]| {
+                hasher.update((bytes.len() as u64).to_le_bytes());
+                hasher.update(bytes);
+            };
+            add(path.as_os_str().as_bytes());
+            let kind = item.kind.as_raw_mode();
+            let numbers = [kind, item.mode, item.owner.0, item.owner.1];
+            add(&numbers.map(u32::to_le_bytes).concat());
+            // With what it is: a text may read like a name, or like a hash.
+            let device = item.device.to_le_bytes();
+            let (what, bytes): (&str, &[u8]) = match (&item.content, item.kind) {
+                (Content::Nothing, _) => ("nothing", &[]),
+                (Content::Text(text), _) => ("text", text),
+                (Content::Name(first), _) => ("name", first.as_os_str().as_bytes()),
+                (
+                    Content::Of { .. },
+                    FileType::RegularFile | FileType::Symlink | FileType::Directory,
+                ) => ("hash", sums.get(&number).map_or(&[], |sum| sum)),
+                (Content::Of { .. }, _) => ("device", &device),
+            };
+            add(what.as_bytes());
+            add(bytes);
+        }
+        Ok(hasher.finalize().into())
+    }
+
+    /// The hashes of all that there is to read, by their numbers; those that aren't known are read side by side.
+    fn sums(&self, hashes: &Hashes) -> Result<HashMap<usize, Sum>, CopyError> {
+        let mut sums = HashMap::new();
+        let mut unknown = Vec::new();
+        for (number, item) in self.items.values().enumerate() {
+            let Content::Of { identity, origin, .. } = &item.content else { continue };
+            match item.kind {
+                FileType::RegularFile => match hashes.find(identity) {
+                    Some(sum) => drop(sums.insert(number, sum)),
+                    None => unknown.push((number, item)),
+                },
+                FileType::Symlink => unknown.push((number, item)),
+                // Of a context's no attributes count.
+                FileType::Directory if self.origins[*origin].keeps_owners => {
+                    unknown.push((number, item));
+                }
+                _ => {}
+            }
+        }
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let read = std::thread::scope(|scope| {
+            let parts = unknown.chunks(unknown.len().div_ceil(cores).max(1));
+            let parts: Vec<_> = parts.map(|part| scope.spawn(|| self.read(part, hashes))).collect();
+            let read = parts.into_iter().map(|part| part.join().unwrap_or(Err(CopyError::Stopped)));
+            read.collect::<Result<Vec<_>, _>>()
+        });
+        sums.extend(read?.into_iter().flatten());
+        Ok(sums)
+    }
+
+    fn read(
+        &self,
+        items: &[(usize, &Item)],
+        hashes: &Hashes,
+    ) -> Result<Vec<(usize, Sum)>, CopyError> {
+        let mut attributes = Attributes::new();
+        let mut sums = Vec::with_capacity(items.len());
+        for (number, item) in items {
+            self.stop().check().map_err(|_| CopyError::Stopped)?;
+            let Content::Of { origin, layer, path, .. } = &item.content else { continue };
+            let origin = &self.origins[*origin];
+            let source =
+                origin.tree.source(*layer, path, item.kind).map_err(CopyError::at(path))?;
+            let attributes = origin.keeps_owners.then_some(&mut attributes);
+            let sum = match source {
+                Source::File(file) => hashes.read(&file, attributes, self.stop()),
+                Source::Link(target) => Ok(hash_cache::of_link(&target)),
+                Source::Folder(folder) => hash_cache::of_folder(&folder, attributes),
+                Source::Special | Source::Gone => return Err(CopyError::Changed(path.clone())),
+            };
+            sums.push((*number, sum.map_err(CopyError::at(path))?));
+        }
+        Ok(sums)
+    }
+}

@@ -1,0 +1,132 @@
+//! `--chmod`: octal, or symbolic as chmod(1) has it.
+
+use std::fmt;
+use std::str::FromStr;
+
+/// What becomes of a file's rights.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::build) enum Chmod {
+    Octal(u32),
+    /// One after another.
+    Symbolic(Vec<Change>),
+}
+
+/// `u=rwX`: whose rights, `=`, `+` or `-`, and which.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::build) struct Change {
+    /// The bits of those whose rights are changed.
+    who: u32,
+    operator: char,
+    rights: String,
+}
+
+/// A text that is neither.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::build) struct NoMode(String);
+
+impl fmt::Display for NoMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:?} are no rights: want them octal (0755) or as chmod has them (u=rwX,go=rX)",
+            self.0
+        )
+    }
+}
+
+impl FromStr for Chmod {
+    type Err = NoMode;
+
+    fn from_str(text: &str) -> Result<Self, NoMode> {
+        let wrong = || NoMode(text.to_owned());
+        if text.starts_with(|c: char| c.is_ascii_digit()) {
+            let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
+            return mode.map(Self::Octal).ok_or_else(wrong);
+        }
+        let mut changes = Vec::new();
+        for clause in text.split(',') {
+            let start = clause.find(['=', '+', '-']).ok_or_else(wrong)?;
+            let (whose, mut rest) = clause.split_at(start);
+            let mut who = if whose.is_empty() { 0o7777 } else { 0 };
+            for one in whose.chars() {
+                who |= match one {
+                    'u' => 0o4700,
+                    'g' => 0o2070,
+                    'o' => 0o1007,
+                    'a' => 0o7777,
+                    _ => return Err(wrong()),
+                };
+            }
+            while let Some(operator) = rest.chars().next() {
+                let end = rest[1..].find(['=', '+', '-']).map_or(rest.len(), |end| end + 1);
+                let rights = &rest[1..end];
+                if !rights.chars().all(|right| "rwxXstugo".contains(right)) {
+                    return Err(wrong());
+                }
+                changes.push(Change { who, operator, rights: rights.to_owned() });
+                rest = &rest[end..];
+            }
+        }
+        Ok(Self::Symbolic(changes))
+    }
+}
+
+impl Chmod {
+    /// The rights that a file comes to have.
+    pub(in crate::build) fn apply(&self, mode: u32, is_folder: bool) -> u32 {
+        let changes = match self {
+            Self::Octal(mode) => return *mode,
+            Self::Symbolic(changes) => changes,
+        };
+        changes.iter().fold(mode & 0o7777, |mode, change| {
+            let bits = change.rights.chars().fold(0, |bits, right| {
+                bits | match right {
+                    'r' => 0o444,
+                    'w' => 0o222,
+                    'x' => 0o111,
+                    // Whoever may go into a folder, or run what somebody can run.
+                    'X' if is_folder || mode & 0o111 != 0 => 0o111,
+                    // Those of others that it has.
+                    'u' => ((mode >> 6) & 7) * 0o111,
+                    'g' => ((mode >> 3) & 7) * 0o111,
+                    'o' => (mode & 7) * 0o111,
+                    's' => 0o6000,
+                    't' => 0o1000,
+                    _ => 0,
+                }
+            });
+            match change.operator {
+                '+' => mode | (bits & change.who),
+                '-' => mode & !(bits & change.who),
+                _ => (mode & !change.who) | (bits & change.who),
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rights_change_as_chmod_changes_them() {
+        for (text, from, is_folder, to) in [
+            ("755", 0o600, false, 0o755),
+            ("04711", 0o600, false, 0o4711),
+            ("u=rwX,go=rX", 0o640, false, 0o644),
+            ("u=rwX,go=rX", 0o700, true, 0o755),
+            ("+x", 0o644, false, 0o755),
+            ("go-rwx", 0o777, false, 0o700),
+            ("u+s,a+t", 0o755, false, 0o5755),
+            ("a=r+w-w", 0o755, false, 0o444),
+            ("g=u", 0o640, false, 0o660),
+            ("go=u-w", 0o751, true, 0o755),
+            ("o+g", 0o750, false, 0o755),
+        ] {
+            assert_eq!(text.parse::<Chmod>().unwrap().apply(from, is_folder), to, "{text}");
+        }
+        for wrong in ["", "888", "17777", "x", "u~r", "g=a"] {
+            assert!(wrong.parse::<Chmod>().is_err(), "{wrong}");
+        }
+    }
+}

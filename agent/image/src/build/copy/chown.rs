@@ -1,0 +1,79 @@
+//! `--chown` by names, of the image's own users and groups; by BuildKit's rules.
+
+use std::io;
+use std::path::Path;
+
+use crate::build::layered_tree::Tree;
+
+/// The numbers of `USER[:GROUP]`. A user by name brings its group, a number is the group's as well.
+pub(in crate::build) fn find(text: &str, image: &Tree) -> io::Result<(u32, u32)> {
+    let (user, group) = match text.split_once(':') {
+        Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
+        None => (text, None),
+    };
+    let (uid, own) = match (user.parse(), user) {
+        (Ok(number), _) => (number, number),
+        (_, "") => (0, 0),
+        _ => {
+            let passwd = image.bytes(Path::new("etc/passwd"))?.unwrap_or_default();
+            let passwd = String::from_utf8_lossy(&passwd);
+            let found = passwd.lines().find_map(|line| {
+                let mut fields = line.split(':');
+                let is_it = fields.next() == Some(user);
+                let mut number = || fields.next().and_then(|field| field.parse::<u32>().ok());
+                is_it.then(|| number().or_else(&mut number).zip(number())).flatten()
+            });
+            found.ok_or_else(|| missing("user", user, "/etc/passwd"))?
+        }
+    };
+    let gid = match group.map(|group| (group.parse(), group)) {
+        None => own,
+        Some((Ok(number), _)) => number,
+        Some((_, group)) => {
+            let groups = image.bytes(Path::new("etc/group"))?.unwrap_or_default();
+            let groups = String::from_utf8_lossy(&groups);
+            let found = groups.lines().find_map(|line| {
+                let mut fields = line.split(':');
+                (fields.next() == Some(group)).then(|| fields.nth(1)?.parse().ok()).flatten()
+            });
+            found.ok_or_else(|| missing("group", group, "/etc/group"))?
+        }
+    };
+    Ok((uid, gid))
+}
+
+fn missing(what: &str, name: &str, file: &str) -> io::Error {
+    io::Error::other(format!("the image has no {what} {name:?} in {file}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use shoal_files::Folder;
+
+    use super::*;
+
+    #[test]
+    fn names_are_the_images_and_numbers_are_taken_as_they_are() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("etc")).unwrap();
+        let passwd = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34::/var/www:/bin/false\n";
+        fs::write(dir.path().join("etc/passwd"), passwd).unwrap();
+        fs::write(dir.path().join("etc/group"), "root:x:0:\nlogs:x:4:web\n").unwrap();
+        let tree = Tree::of_context(Folder::at(dir.path()).unwrap());
+        for (text, want) in [
+            ("web", (33, 34)),
+            ("web:logs", (33, 4)),
+            ("33", (33, 33)),
+            ("33:4", (33, 4)),
+            (":logs", (0, 4)),
+            ("1234:", (1234, 1234)),
+        ] {
+            assert_eq!(find(text, &tree).unwrap(), want, "{text}");
+        }
+        assert!(find("ann", &tree).unwrap_err().to_string().contains("no user \"ann\""));
+        assert!(find("web:x", &tree).unwrap_err().to_string().contains("no group \"x\""));
+        assert!(find("ann", &Tree::empty()).is_err());
+    }
+}

@@ -1,0 +1,286 @@
+//! Hashes of files, remembered by what the kernel changes when they do: a file that has its inode, size and times
+//! still has its content. No user can set the time of a change (`ctime`).
+//!
+//! That holds where the file system sees to it, also when a file is changed through a mapping; and even there a page
+//! that is still to be written to the disk can change once more without a sign. So a hash that was remembered saves the
+//! reading, and is never believed: what a layer gets of it is hashed itself (`write`).
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustix::fs::{Stat, fstat};
+use sha2::{Digest as _, Sha256};
+use shoal_files::{Attributes, Folder, has_holes, next_data, tells_changes};
+
+use crate::task::cancel::Stop;
+
+/// Files of each of two generations: some 30 MB together.
+const MOST: usize = 200_000;
+/// A change soon after another may have the same time: the kernel's clock for files goes by ticks, and other hosts'
+/// clocks differ.
+const RECENT: Duration = Duration::from_secs(2);
+const PIECE: usize = 128 << 10;
+static ZEROS: [u8; PIECE] = [0; PIECE];
+
+/// SHA-256 of a file's content and attributes.
+pub(in crate::build) type Sum = [u8; 32];
+
+/// What tells a file, as it is, from all others and from what it was.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(in crate::build) struct Identity {
+    device: u64,
+    inode: u64,
+    size: i64,
+    modified: (i64, i64),
+    changed: (i64, i64),
+}
+
+impl Identity {
+    #[allow(clippy::unnecessary_cast)] // they differ between machines
+    pub(in crate::build) fn of(stat: &Stat) -> Self {
+        Self {
+            device: stat.st_dev as u64,
+            inode: stat.st_ino as u64,
+            size: stat.st_size as i64,
+            modified: (stat.st_mtime as i64, stat.st_mtime_nsec as i64),
+            changed: (stat.st_ctime as i64, stat.st_ctime_nsec as i64),
+        }
+    }
+
+    /// Device and inode: whose content it is, whatever that is.
+    pub(in crate::build) fn file(&self) -> (u64, u64) {
+        (self.device, self.inode)
+    }
+
+    /// Whether a change from now on would show.
+    fn is_old(&self) -> bool {
+        let (seconds, nanos) = self.changed;
+        let changed = Duration::new(seconds.max(0).unsigned_abs(), nanos as u32);
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        now.saturating_sub(changed) > RECENT
+    }
+}
+
+/// Two generations: when the younger is full, the older goes.
+#[derive(Default)]
+pub(crate) struct Hashes {
+    known: Mutex<(HashMap<Identity, Sum>, HashMap<Identity, Sum>)>,
+}
+
+impl Hashes {
+    pub(in crate::build) fn find(&self, identity: &Identity) -> Option<Sum> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let (young, old) = &mut *known;
+        if let Some(sum) = young.get(identity) {
+            return Some(*sum);
+        }
+        let sum = old.remove(identity)?;
+        young.insert(*identity, sum);
+        Some(sum)
+    }
+
+    /// Reads a file. `attributes`: those count as well.
+    pub(in crate::build) fn read(
+        &self,
+        file: &File,
+        attributes: Option<&mut Attributes>,
+        stop: &Stop,
+    ) -> io::Result<Sum> {
+        let before = Identity::of(&fstat(file)?);
+        let is_telling = before.is_old() && tells_changes(file)?;
+        let mut hasher = Sha256::new();
+        add_content(&mut hasher, file, stop)?;
+        if let Some(attributes) = attributes {
+            add_attributes(&mut hasher, file, attributes)?;
+        }
+        let sum = hasher.finalize().into();
+        if is_telling && Identity::of(&fstat(file)?) == before {
+            self.insert(before, sum);
+        }
+        Ok(sum)
+    }
+
+    /// Remembers the hash of a file that nobody changes from now on.
+    pub(in crate::build) fn insert(&self, identity: Identity, sum: Sum) {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.0.len() >= MOST {
+            known.1 = std::mem::take(&mut known.0);
+        }
+        known.0.insert(identity, sum);
+    }
+
+    /// A file whose hash is known has got another name, which changes the time of its last change.
+    pub(in crate::build) fn renew(&self, before: &Identity, identity: Identity, sum: Sum) {
+        self.forget(before);
+        self.insert(identity, sum);
+    }
+
+    /// It was wrong: the file is read again the next time.
+    pub(in crate::build) fn forget(&self, identity: &Identity) {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.0.remove(identity);
+        known.1.remove(identity);
+    }
+}
+
+/// The hash of a file without its attributes, as it is now.
+pub(in crate::build) fn of_content(file: &File, stop: &Stop) -> io::Result<Sum> {
+    let mut hasher = Sha256::new();
+    add_content(&mut hasher, file, stop)?;
+    Ok(hasher.finalize().into())
+}
+
+/// The hash of where a link leads.
+pub(in crate::build) fn of_link(target: &Path) -> Sum {
+    Sha256::digest(target.as_os_str().as_bytes()).into()
+}
+
+/// The hash of what a folder has besides its files.
+pub(in crate::build) fn of_folder(
+    folder: &Folder,
+    attributes: Option<&mut Attributes>,
+) -> io::Result<Sum> {
+    let mut hasher = Sha256::new();
+    if let Some(attributes) = attributes {
+        add_attributes(&mut hasher, folder, attributes)?;
+    }
+    Ok(hasher.finalize().into())
+}
+
+/// Pieces with their places, without those that are zeros alone: holes and zeros are the same, and cost next to nothing.
+fn add_content(hasher: &mut Sha256, file: &File, stop: &Stop) -> io::Result<()> {
+    let found = fstat(file)?;
+    let size = u64::try_from(found.st_size).unwrap_or(0);
+    let is_sparse = has_holes(&found);
+    // One more byte, so that a small file's end is seen at once.
+    let mut piece = vec![0; usize::try_from(size).map_or(PIECE, |size| PIECE.min(size + 1))];
+    let mut at = 0;
+    loop {
+        stop.check().map_err(io::Error::other)?;
+        if is_sparse {
+            let next = next_data(file, at, size).start;
+            // Pieces begin where they do in a file without holes.
+            at = (next - next % PIECE as u64).max(at);
+        }
+        let length = fill(file, &mut piece, at)?;
+        let data = &piece[..length];
+        if data != &ZEROS[..length] {
+            for number in [at, length as u64] {
+                hasher.update(number.to_le_bytes());
+            }
+            hasher.update(data);
+        }
+        at += length as u64;
+        if length < piece.len() {
+            break;
+        }
+    }
+    for number in [u64::MAX, at] {
+        hasher.update(number.to_le_bytes());
+    }
+    Ok(())
+}
+
+/// Fills a piece but at the file's end.
+fn fill(file: &File, piece: &mut [u8], at: u64) -> io::Result<usize> {
+    let mut length = 0;
+    while length < piece.len() {
+        match file.read_at(&mut piece[length..], at + length as u64) {
+            Ok(0) => break,
+            Ok(count) => length += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(length)
+}
+
+fn add_attributes(
+    hasher: &mut Sha256,
+    file: impl AsFd,
+    attributes: &mut Attributes,
+) -> io::Result<()> {
+    for (name, value) in attributes.of(file)? {
+        for part in [name, value] {
+            hasher.update((part.len() as u64).to_le_bytes());
+            hasher.update(part);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn file(path: &Path, text: &str) -> File {
+        fs::write(path, text).unwrap();
+        File::options().read(true).write(true).open(path).unwrap()
+    }
+
+    #[test]
+    fn a_file_is_read_again_when_it_has_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let own = file(&path, "one");
+        let identity = |file: &File| Identity::of(&fstat(file).unwrap());
+        let hashes = Hashes::default();
+        let read = |file: &File| hashes.read(file, None, &Stop::default()).unwrap();
+        let first = read(&own);
+        assert_eq!(hashes.find(&identity(&own)), None, "a change soon after might not show");
+        let memory = tempfile::tempdir_in("/dev/shm").ok();
+        let mapped = memory.as_ref().map(|memory| file(&memory.path().join("file"), "one"));
+        std::thread::sleep(RECENT + Duration::from_millis(100));
+        if let Some(mapped) = mapped {
+            assert_eq!((read(&mapped), hashes.find(&identity(&mapped))), (first, None));
+        }
+        if !tells_changes(&own).unwrap() {
+            return;
+        }
+        assert_eq!((read(&own), hashes.find(&identity(&own))), (first, Some(first)));
+        let times = fs::metadata(&path).unwrap().modified().unwrap();
+        fs::write(&path, "two").unwrap();
+        own.set_modified(times).unwrap();
+        assert_eq!(hashes.find(&identity(&own)), None, "its old time does not hide it");
+        assert_ne!(read(&own), first);
+    }
+
+    #[test]
+    fn holes_are_zeros_and_cost_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let sum = |file: &File| of_content(file, &Stop::default()).unwrap();
+        let (holes, zeros) = (file(&dir.path().join("a"), ""), file(&dir.path().join("b"), ""));
+        let length = 3 * PIECE + 5;
+        zeros.write_all_at(&vec![0; length], 0).unwrap();
+        holes.set_len(length as u64).unwrap();
+        for file in [&holes, &zeros] {
+            file.write_all_at(b"data", PIECE as u64 + 7).unwrap();
+        }
+        assert_eq!(sum(&holes), sum(&zeros));
+        let first = sum(&holes);
+        holes.write_all_at(b"data", 2 * PIECE as u64 + 7).unwrap();
+        assert_ne!(sum(&holes), first);
+        zeros.set_len(length as u64 + 1).unwrap();
+        assert_ne!(sum(&zeros), first);
+        // Terabytes in no time.
+        holes.set_len(3_000_000_000_000).unwrap();
+        sum(&holes);
+    }
+
+    #[test]
+    fn who_stops_waits_for_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let stop = Stop::default();
+        drop(stop.when_dropped());
+        assert!(of_content(&file(&dir.path().join("a"), "text"), &stop).is_err());
+    }
+}

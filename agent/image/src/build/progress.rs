@@ -1,0 +1,187 @@
+//! What a build tells whoever waits for it: steps with their times, what commands write, warnings.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use shoal_proto::api::time::timestamp;
+use shoal_proto::v1::build_progress::Progress;
+use shoal_proto::v1::build_step::State;
+use shoal_proto::v1::{BuildLog, BuildProgress, BuildStep, BuildWarning, KeptFiles};
+use tokio::sync::mpsc;
+
+use super::run::Output;
+use super::run::secret_mask::Mask;
+use crate::progress::{LayerState, PullEvent};
+
+/// Bytes of a failed command's output that its error has: that of a call is a header.
+const TAIL: usize = 1500;
+
+/// Clones tell the same one.
+#[derive(Clone)]
+pub(super) struct Report {
+    sender: mpsc::Sender<BuildProgress>,
+    next: Arc<AtomicU32>,
+    /// Steps that have begun and not ended, by their numbers.
+    running: Arc<Mutex<BTreeMap<u32, BuildStep>>>,
+}
+
+/// A step, which is told of from when it begins.
+pub(super) struct Step {
+    report: Report,
+    step: BuildStep,
+}
+
+fn told(progress: Progress) -> BuildProgress {
+    BuildProgress { progress: Some(progress) }
+}
+
+impl Report {
+    pub(super) fn new(sender: mpsc::Sender<BuildProgress>) -> Self {
+        Self { sender, next: Arc::default(), running: Arc::default() }
+    }
+
+    /// A slow reader holds up the build; one that has gone ends it.
+    async fn tell(&self, progress: Progress) {
+        let _ = self.sender.send(told(progress)).await;
+    }
+
+    pub(super) async fn warn(&self, warning: BuildWarning) {
+        self.tell(Progress::Warning(warning)).await;
+    }
+
+    /// What the node has of a context that was listed.
+    pub(super) async fn kept(&self, files: KeptFiles) {
+        self.tell(Progress::Kept(files)).await;
+    }
+
+    pub(super) fn step(&self, name: String) -> Step {
+        let number = self.next.fetch_add(1, Ordering::Relaxed) + 1;
+        Step { report: self.clone(), step: BuildStep { number, name, ..BuildStep::default() } }
+    }
+
+    fn running(&self) -> MutexGuard<'_, BTreeMap<u32, BuildStep>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Says of all steps that are not over that they won't be: another one has failed.
+    pub(super) async fn cancel(&self) {
+        let running = std::mem::take(&mut *self.running());
+        for mut step in running.into_values() {
+            step.set_state(State::Canceled);
+            step.ended_at = Some(timestamp(SystemTime::now()));
+            self.tell(Progress::Step(step)).await;
+        }
+    }
+
+    /// For an archive that a thread writes.
+    pub(super) fn archive(&self) -> impl io::Write + Send + 'static {
+        Archive(self.sender.clone())
+    }
+}
+
+impl Step {
+    pub(super) async fn run(&mut self) {
+        if self.step.state() == State::Running {
+            return;
+        }
+        self.step.started_at = Some(timestamp(SystemTime::now()));
+        self.step.set_state(State::Running);
+        self.report.running().insert(self.step.number, self.step.clone());
+        self.report.tell(Progress::Step(self.step.clone())).await;
+    }
+
+    /// Says something of its own about the step, where a command's output is.
+    pub(super) async fn say(&self, text: &str) {
+        let log = BuildLog { step: self.step.number, data: text.into(), is_stderr: true };
+        self.report.tell(Progress::Log(log)).await;
+    }
+
+    /// Its end: done, or there before.
+    pub(super) async fn end(mut self, is_cached: bool) {
+        self.step.set_state(if is_cached { State::Cached } else { State::Done });
+        self.tell_end().await;
+    }
+
+    pub(super) async fn fail(mut self, error: &str) {
+        self.step.set_state(State::Failed);
+        self.step.error = error.to_owned();
+        self.tell_end().await;
+    }
+
+    async fn tell_end(&mut self) {
+        let now = Some(timestamp(SystemTime::now()));
+        self.step.started_at = self.step.started_at.or(now);
+        self.step.ended_at = now;
+        self.report.running().remove(&self.step.number);
+        self.report.tell(Progress::Step(self.step.clone())).await;
+    }
+
+    /// How far a pull is. What a slow reader misses, he does not need.
+    pub(super) fn pulled(&self) -> impl FnMut(PullEvent) + Send + use<> {
+        let (sender, mut step) = (self.report.sender.clone(), self.step.clone());
+        let mut layers = BTreeMap::new();
+        move |event| {
+            let PullEvent::Layer(layer) = event else { return };
+            let current =
+                if layer.state == LayerState::Exists { layer.total } else { layer.current };
+            layers.insert(layer.digest, (current, layer.total));
+            step.current_bytes =
+                layers.values().map(|(current, _)| *current).fold(0, u64::saturating_add);
+            step.total_bytes =
+                layers.values().map(|(_, total)| *total).fold(0, u64::saturating_add);
+            let _ = sender.try_send(told(Progress::Step(step.clone())));
+        }
+    }
+
+    /// Passes on what a command writes until it has ended; returns the last of it.
+    pub(super) async fn follow(
+        &self,
+        mut output: mpsc::Receiver<Output>,
+        secrets: &[Arc<[u8]>],
+    ) -> String {
+        let mask = || Mask::new(secrets.iter().map(|secret| &secret[..]));
+        let mut masks = [mask(), mask()];
+        let mut tail = VecDeque::new();
+        while let Some(next) = output.recv().await {
+            let (is_stderr, bytes) = match next {
+                Output::Stdout(bytes) => (false, bytes),
+                Output::Stderr(bytes) => (true, bytes),
+            };
+            let shown = masks[usize::from(is_stderr)].add(bytes);
+            self.log(shown, is_stderr, &mut tail).await;
+        }
+        for (is_stderr, mask) in [false, true].into_iter().zip(&mut masks) {
+            self.log(mask.finish(), is_stderr, &mut tail).await;
+        }
+        let tail: Vec<u8> = tail.into();
+        String::from_utf8_lossy(&tail).into_owned()
+    }
+
+    async fn log(&self, data: Vec<u8>, is_stderr: bool, tail: &mut VecDeque<u8>) {
+        if data.is_empty() {
+            return;
+        }
+        tail.extend(&data);
+        tail.drain(..tail.len().saturating_sub(TAIL));
+        let log = BuildLog { step: self.step.number, data, is_stderr };
+        self.report.tell(Progress::Log(log)).await;
+    }
+}
+
+struct Archive(mpsc::Sender<BuildProgress>);
+
+impl io::Write for Archive {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let piece = told(Progress::Archive(Bytes::copy_from_slice(bytes)));
+        self.0.blocking_send(piece).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,266 @@
+//! Takes away of a command's files what was only made to mount something on it, so that a layer has what the command
+//! has done and nothing else.
+//!
+//! The command may have put links to the host where that was (CVE-2024-23652): all is reached beneath its folder, and
+//! what is behind a link is left alone.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, FileType, Stat, Timespec, Timestamps, futimens, unlinkat, utimensat};
+use rustix::io::Errno;
+use shoal_files::{Attributes, Folder, Source, Walk, kind, split};
+
+use crate::build::layered_tree::Tree;
+use crate::layer::{OPAQUE, attribute};
+
+/// Where a container's `etc/mtab` leads.
+const MOUNTS: &str = "/proc/mounts";
+/// How the attributes begin that hold ACLs (acl(5)).
+const ACLS: &[u8] = b"system.posix_acl_";
+const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
+
+/// Says whether anything is left. `image` is what the command's files stand on.
+pub(in crate::build) fn tidy<'a>(
+    upper: &Path,
+    image: &Tree,
+    targets: impl IntoIterator<Item = &'a str>,
+) -> io::Result<bool> {
+    let (top, root) = (Folder::at(upper)?, image.root()?);
+    for target in targets {
+        let target = Path::new(target.trim_start_matches('/'));
+        // Nothing is made where a link says.
+        let place = match root.resolve(target, image, false) {
+            Ok(place) => place,
+            // The command has changed what was there: it is its own.
+            Err(_) => continue,
+        };
+        if place.found.is_none() && !remove_empty(&top, &place.path)? {
+            continue;
+        }
+        for folder in place.path.ancestors().skip(1) {
+            if folder.as_os_str().is_empty() || !forget(&top, folder, image)? {
+                break;
+            }
+        }
+    }
+    let (own, below) = (top.stat()?, root.stat()?);
+    let rights = |stat: &Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
+    let has_other_root = below.is_some_and(|below| rights(&below.stat) != rights(&own));
+    Ok(has_other_root || fs::read_dir(upper)?.next().is_some())
+}
+
+/// Removes an empty file or folder, or the link that every container gets; says whether there is nothing any more.
+fn remove_empty(top: &Folder, path: &Path) -> io::Result<bool> {
+    let (parent, name) = split(path);
+    let found = top.plain(parent).and_then(|folder| Ok((folder.look(name)?, folder)));
+    let (found, folder) = match found {
+        Err(error) if is_missing(&error) => return Ok(true),
+        found => found?,
+    };
+    let how = match kind(&found) {
+        FileType::Directory => AtFlags::REMOVEDIR,
+        FileType::RegularFile if found.st_size == 0 => AtFlags::empty(),
+        FileType::Symlink if folder.link(name)? == Path::new(MOUNTS) => AtFlags::empty(),
+        _ => return Ok(false),
+    };
+    match unlinkat(&folder, name, how) {
+        Err(Errno::NOTEMPTY) => Ok(false),
+        removed => Ok(removed.map(|()| true)?),
+    }
+}
+
+/// Removes a folder that is as the image has it, or as it was made to mount in, if nothing is in it.
+fn forget(top: &Folder, path: &Path, image: &Tree) -> io::Result<bool> {
+    let folder = match top.plain(path) {
+        Err(error) if is_missing(&error) => return Ok(true),
+        folder => folder?,
+    };
+    let own = folder.stat()?;
+    let mut attributes = Attributes::new();
+    let own_attributes = attributes.of(&folder)?;
+    let place = image.root()?.resolve(path, image, false)?;
+    let is_untouched = match place.found {
+        Some(found) => {
+            let is_same = (found.stat.st_mode, found.stat.st_uid, found.stat.st_gid)
+                == (own.st_mode, own.st_uid, own.st_gid)
+                && match image.source(found.layer, &place.path, FileType::Directory)? {
+                    Source::Folder(theirs) => attributes.of(&theirs)? == own_attributes,
+                    _ => false,
+                };
+            // An opaque one hides what the image has in its own.
+            is_same && attribute(&folder, OPAQUE)? != Some(b'y')
+        }
+        // As one is made to mount in; its parent may have handed its group and its ACL down.
+        None => {
+            let parents = attributes.of(top.plain(split(path).0)?)?;
+            let is_inherited = |name: &Vec<u8>| {
+                name.starts_with(ACLS)
+                    && parents.contains_key(DEFAULT_ACL)
+                    && parents.get(DEFAULT_ACL) == own_attributes.get(DEFAULT_ACL)
+            };
+            matches!((own.st_uid, own.st_gid, own.st_mode & 0o7777), (0, 0, 0o755) | (0, _, 0o2755))
+                && own_attributes.keys().all(is_inherited)
+        }
+    };
+    if !is_untouched {
+        return Ok(false);
+    }
+    remove_empty(top, path)
+}
+
+/// Also what is behind a link is not there.
+fn is_missing(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP))
+}
+
+/// Sees that no time in a layer is later than so many seconds since 1970 (reproducible-builds.org).
+pub(in crate::build) fn date(layer: &Path, latest: i64) -> io::Result<()> {
+    let time = Timespec { tv_sec: latest, tv_nsec: 0 };
+    let times = Timestamps { last_access: time, last_modification: time };
+    let top = Folder::at(layer)?;
+    let mut walk = Walk::new(&top);
+    while let Some(entry) = walk.next()? {
+        let is_whiteout = kind(&entry.found) == FileType::CharacterDevice;
+        if entry.found.st_mtime > latest && !is_whiteout {
+            utimensat(&entry.folder, &entry.name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+    }
+    Ok(futimens(&top, &times)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{MetadataExt, symlink};
+
+    use super::*;
+
+    #[test]
+    fn a_folder_above_a_mount_stays_when_the_command_has_given_it_away() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("app/.cache")).unwrap();
+        rustix::fs::chmod(dir.path().join("app"), rustix::fs::Mode::RWXU).unwrap();
+        assert!(tidy(dir.path(), &Tree::empty(), ["/app/.cache"]).unwrap());
+        assert!(!dir.path().join("app/.cache").exists());
+    }
+
+    #[test]
+    fn a_folder_above_a_mount_stays_when_the_command_has_given_it_an_attribute() {
+        let [lower, upper] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        fs::create_dir(lower.path().join("app")).unwrap();
+        let app = upper.path().join("app");
+        fs::create_dir_all(app.join(".cache")).unwrap();
+        rustix::fs::setxattr(&app, "user.a", b"b", rustix::fs::XattrFlags::empty()).unwrap();
+        let image = Tree::of_layers(&[lower.path().to_owned()]).unwrap();
+        assert!(tidy(upper.path(), &image, ["/app/.cache"]).unwrap());
+    }
+
+    #[test]
+    fn other_rights_of_the_root_are_something() {
+        let [lower, upper] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let image = Tree::of_layers(&[lower.path().to_owned()]).unwrap();
+        assert!(!tidy(upper.path(), &image, []).unwrap());
+        rustix::fs::chmod(upper.path(), rustix::fs::Mode::from_raw_mode(0o751)).unwrap();
+        assert!(tidy(upper.path(), &image, []).unwrap());
+    }
+
+    #[test]
+    fn an_acl_that_was_handed_down_is_not_the_commands() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let upper = tempfile::tempdir().unwrap();
+        let app = upper.path().join("app");
+        fs::create_dir(&app).unwrap();
+        // A version; then tag, rights and id of owner, group and others.
+        let entry = |tag: u8, rights: u8| [tag, 0, rights, 0, 255, 255, 255, 255];
+        let acl = [&[2, 0, 0, 0][..], &entry(1, 7), &entry(4, 5), &entry(32, 5)].concat();
+        rustix::fs::setxattr(&app, DEFAULT_ACL, &acl, rustix::fs::XattrFlags::empty()).unwrap();
+        fs::create_dir_all(app.join("a/b")).unwrap();
+        assert!(tidy(upper.path(), &Tree::empty(), ["/app/a/b"]).unwrap());
+        assert!(!app.join("a").exists());
+    }
+
+    #[test]
+    fn only_what_the_command_has_done_is_left() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let (image, upper) = (dir.path().join("image"), dir.path().join("upper"));
+        fs::create_dir_all(image.join("etc")).unwrap();
+        for folder in ["etc", "dev", "cache/a", "kept"] {
+            fs::create_dir_all(upper.join(folder)).unwrap();
+        }
+        for file in ["etc/hosts", "kept/file"] {
+            fs::write(upper.join(file), "").unwrap();
+        }
+        symlink(MOUNTS, upper.join("etc/mtab")).unwrap();
+        let tree = Tree::of_layers(&[image]).unwrap();
+        let targets = ["dev", "etc/hosts", "etc/mtab", "/cache/a", "/kept/file"];
+        assert!(tidy(&upper, &tree, targets.into_iter().take(4)).unwrap());
+        let left: Vec<_> =
+            fs::read_dir(&upper).unwrap().map(|one| one.unwrap().file_name()).collect();
+        assert_eq!(left, ["kept"]);
+        assert!(!tidy(&upper, &tree, targets).unwrap());
+    }
+
+    #[test]
+    fn what_is_made_where_a_mounts_link_leads_is_the_commands() {
+        let dir = tempfile::tempdir().unwrap();
+        let (image, upper) = (dir.path().join("image"), dir.path().join("upper"));
+        fs::create_dir_all(image.join("etc")).unwrap();
+        symlink("../run/resolve/stub", image.join("etc/resolv.conf")).unwrap();
+        fs::create_dir_all(upper.join("run/resolve")).unwrap();
+        fs::write(upper.join("run/resolve/stub"), "").unwrap();
+        assert!(tidy(&upper, &Tree::of_layers(&[image]).unwrap(), ["etc/resolv.conf"]).unwrap());
+        assert!(upper.join("run/resolve/stub").exists());
+    }
+
+    #[test]
+    fn nothing_is_removed_behind_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let (host, upper) = (dir.path().join("host"), dir.path().join("upper"));
+        fs::create_dir_all(host.join("a/b")).unwrap();
+        fs::create_dir(&upper).unwrap();
+        for file in ["hosts", "file"] {
+            fs::write(host.join(file), "").unwrap();
+        }
+        for link in ["etc", "mnt"] {
+            symlink(&host, upper.join(link)).unwrap();
+        }
+        let targets = ["etc/hosts", "/mnt/file", "/mnt/a/b", "/mnt"];
+        assert!(tidy(&upper, &Tree::empty(), targets).unwrap());
+        let count = |folder: &Path| fs::read_dir(folder).unwrap().count();
+        assert_eq!((count(&host), count(&host.join("a")), count(&upper)), (3, 1, 2));
+    }
+
+    #[test]
+    fn a_folder_that_hides_the_images_stays() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let (image, upper) = (dir.path().join("image"), dir.path().join("upper"));
+        for layer in [&image, &upper] {
+            fs::create_dir_all(layer.join("app")).unwrap();
+        }
+        let tree = Tree::of_layers(&[image]).unwrap();
+        let tidy = || tidy(&upper, &tree, ["/app/mnt"]).unwrap();
+        let new = upper.join("app");
+        rustix::fs::lsetxattr(&new, OPAQUE, b"y", rustix::fs::XattrFlags::empty()).unwrap();
+        assert!(tidy());
+        rustix::fs::lremovexattr(&new, OPAQUE).unwrap();
+        assert!(!tidy());
+    }
+
+    #[test]
+    fn nothing_is_later_than_it_may_be() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("new"), "").unwrap();
+        date(dir.path(), 1000).unwrap();
+        let time = |path: &Path| fs::metadata(path).unwrap().mtime();
+        assert_eq!((time(dir.path()), time(&dir.path().join("new"))), (1000, 1000));
+    }
+}

@@ -1,0 +1,80 @@
+//! Keeps secrets out of what commands write.
+
+/// What stands in their place.
+const MASK: &[u8] = b"***";
+/// Shorter ones are in every output by chance.
+const SHORTEST: usize = 4;
+
+/// One stream of a command's. What may be the beginning of a secret waits for what follows.
+pub(in crate::build) struct Mask {
+    secrets: Vec<Vec<u8>>,
+    waiting: Vec<u8>,
+}
+
+impl Mask {
+    /// Each line of a secret is one by itself: programs show them so.
+    pub(in crate::build) fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> Self {
+        let lines = secrets.into_iter().flat_map(|secret| secret.split(|byte| *byte == b'\n'));
+        let lines = lines.map(|line| line.trim_ascii().to_vec());
+        let mut secrets: Vec<_> = lines.filter(|line| line.len() >= SHORTEST).collect();
+        // One may begin another.
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        secrets.dedup();
+        Self { secrets, waiting: Vec::new() }
+    }
+
+    /// What can be shown by now.
+    pub(in crate::build) fn add(&mut self, bytes: Vec<u8>) -> Vec<u8> {
+        if self.secrets.is_empty() {
+            return bytes;
+        }
+        self.waiting.extend(bytes);
+        self.take(false)
+    }
+
+    /// The rest.
+    pub(in crate::build) fn finish(&mut self) -> Vec<u8> {
+        self.take(true)
+    }
+
+    fn take(&mut self, is_all: bool) -> Vec<u8> {
+        let mut shown = Vec::with_capacity(self.waiting.len());
+        let mut rest = &self.waiting[..];
+        while !rest.is_empty() {
+            if let Some(secret) = self.secrets.iter().find(|secret| rest.starts_with(secret)) {
+                shown.extend(MASK);
+                rest = &rest[secret.len()..];
+            } else if !is_all && self.secrets.iter().any(|secret| secret.starts_with(rest)) {
+                break;
+            } else {
+                shown.push(rest[0]);
+                rest = &rest[1..];
+            }
+        }
+        self.waiting = rest.to_vec();
+        shown
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_masked_however_they_come() {
+        let text = b"a hunter2! hunter, key: line one\nline two.\n";
+        for size in 1..text.len() {
+            let mut mask = Mask::new([&b"hunter2\n"[..], b"line one\nline two", b"abc"]);
+            let mut shown = Vec::new();
+            for piece in text.chunks(size) {
+                shown.extend(mask.add(piece.to_vec()));
+            }
+            shown.extend(mask.finish());
+            assert_eq!(
+                String::from_utf8(shown).unwrap(),
+                "a ***! hunter, key: ***\n***.\n",
+                "{size}"
+            );
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! What ADD and contexts name by an address: files over HTTP, and [git repositories](super::git).
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures_util::TryStreamExt as _;
+use percent_encoding::percent_decode_str;
+use reqwest::{Response, Url};
+use tokio::io::AsyncRead;
+use tokio_util::io::StreamReader;
+
+use super::context::{Opened, extract, receive, staged};
+use super::git::{Repository, clone};
+use crate::build::copy::instruction::archive;
+use crate::error::{ImageError, is_full};
+use crate::layer::Room;
+use crate::oci::digest::{Digest, Hasher};
+use crate::registry::{Reach, url_fetch};
+use crate::store::Inner;
+use crate::task::cancel::Stop;
+
+/// As in Docker.
+const DOWNLOADED: u32 = 0o600;
+const PIECE: usize = 256 << 10;
+const UNNAMED: &str = "__unnamed__";
+/// What a context's address says that is no archive.
+const DOCKERFILE: &str = "Dockerfile";
+
+/// Whether a source of ADD is an address.
+pub(in crate::build) fn is_address(text: &str) -> bool {
+    text.starts_with("http://") || text.starts_with("https://") || Repository::parse(text).is_some()
+}
+
+/// A context at an address. `keeps_git`: with the history of a repository.
+pub(in crate::build) async fn context(
+    store: &Arc<Inner>,
+    url: &str,
+    keeps_git: bool,
+    reach: &Reach,
+) -> io::Result<Opened> {
+    if let Some(repository) = Repository::of_context(url) {
+        return clone(store, &repository, keeps_git, reach).await;
+    }
+    let (found, name) = download(store, url, Some(DOCKERFILE), None, reach).await?;
+    let stop = Stop::default();
+    let _waiting = stop.when_dropped();
+    let own = stop.clone();
+    let opened = store.spawn(move |store| as_context(store, &own, found, Path::new(&name))).await;
+    opened.map_err(io::Error::other)?
+}
+
+/// What a file is as a context: what is in it, or a Dockerfile alone when it is no archive.
+fn as_context(store: &Inner, stop: &Stop, mut found: Opened, name: &Path) -> io::Result<Opened> {
+    match archive(&found.origin.tree, 0, name).map_err(io::Error::other)? {
+        Some(file) => extract(store, file, stop),
+        None => {
+            found.is_script = true;
+            Ok(found)
+        }
+    }
+}
+
+/// What a file is called that comes from an address: as that says, wherever it leads.
+fn name_of(url: &str) -> String {
+    let url = Url::parse(url);
+    let path = url.as_ref().map(Url::path).unwrap_or_default();
+    let path = percent_decode_str(path).decode_utf8_lossy();
+    let name = path.rsplit('/').find(|part| !part.is_empty());
+    name.filter(|name| !matches!(*name, "." | "..")).unwrap_or(UNNAMED).to_owned()
+}
+
+fn body(response: Response) -> impl AsyncRead + Unpin + Send {
+    let bytes = response.bytes_stream();
+    StreamReader::new(bytes.map_err(|error| io::Error::other(url_fetch::reason(&error))))
+}
+
+/// Downloads a file to a folder of its own; returns its name there. `checksum`: what it has to be.
+pub(in crate::build) async fn download(
+    store: &Arc<Inner>,
+    url: &str,
+    name: Option<&str>,
+    checksum: Option<&Digest>,
+    reach: &Reach,
+) -> io::Result<(Opened, String)> {
+    let response = url_fetch::get(url, reach).await.map_err(io::Error::other)?;
+    let name = name.map_or_else(|| name_of(url), str::to_owned);
+    let modified = response.headers().get("last-modified").and_then(|time| time.to_str().ok());
+    let modified = modified.and_then(|time| {
+        jiff::fmt::rfc2822::parse(time).ok().map(|time| SystemTime::from(time.timestamp()))
+    });
+    let modified = modified.unwrap_or(UNIX_EPOCH + Duration::from_secs(1));
+    let (own, checksum) = (name.clone(), checksum.cloned());
+    let kept = receive(store, body(response), move |store, source, _| {
+        let staging = store.content.staging().map_err(io::Error::other)?;
+        let folder = staging.path().join("files");
+        fs::create_dir(&folder)?;
+        let file = File::create_new(folder.join(own))?;
+        let got =
+            copy(source, &file, checksum.as_ref()).map_err(|error| match is_full(&error) {
+                true => io::Error::other(ImageError::io(
+                    "write to",
+                    store.content.layout().root(),
+                    error,
+                )),
+                false => error,
+            })?;
+        if let Some(want) = checksum.filter(|want| *want != got) {
+            return Err(io::Error::other(format!(
+                "it is not what --checksum says: want {want}, got {got}"
+            )));
+        }
+        file.set_permissions(fs::Permissions::from_mode(DOWNLOADED))?;
+        file.set_modified(modified)?;
+        staged(staging, &folder)
+    });
+    Ok((kept.await?, name))
+}
+
+/// Writes all of a source to a file; returns its digest, made as that of `like`.
+fn copy(mut source: impl Read, mut file: &File, like: Option<&Digest>) -> io::Result<Digest> {
+    let (mut hasher, mut room) = (Hasher::for_digest(like), Room::new());
+    let mut piece = vec![0; PIECE];
+    loop {
+        let length = source.read(&mut piece)?;
+        if length == 0 {
+            return Ok(hasher.finish());
+        }
+        hasher.update(&piece[..length]);
+        room.take(file, length as u64)?;
+        file.write_all(&piece[..length])?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::registry::RegistryConfig;
+    use crate::store::ImageStore;
+
+    #[test]
+    fn a_file_is_called_as_its_address_says() {
+        for (url, name) in [
+            ("https://a.lan/v1/app.tar.gz?token=x", "app.tar.gz"),
+            ("https://a.lan/a%20b/", "a b"),
+            ("https://a.lan/%2e%2E", "__unnamed__"),
+            ("https://a.lan", "__unnamed__"),
+            ("https://a.lan/a%2F..", "__unnamed__"),
+        ] {
+            assert_eq!(name_of(url), name, "{url}");
+        }
+    }
+
+    /// Answers each request with a file.
+    async fn serve(text: &'static str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = format!("http://{}/dir/file", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let _ = stream.read(&mut [0; 4096]).await;
+                let length = text.len();
+                let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n");
+                let answer = format!("{head}Connection: close\r\n\r\n{text}");
+                let _ = stream.write_all(answer.as_bytes()).await;
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_download_is_what_its_checksum_says_or_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
+        let (url, reach) = (serve("text").await, Reach::new("127.0.0.1", Arc::new(|_| false)));
+        let get = async |content: &str| {
+            let checksum = Digest::of(content.as_bytes());
+            download(&store.inner, &url, None, Some(&checksum), &reach).await
+        };
+        let (opened, name) = get("text").await.unwrap();
+        let text = opened.origin.tree.text(Path::new("file")).unwrap();
+        assert_eq!((&*name, text.as_deref()), ("file", Some("text")));
+        let wrong = get("other").await.err().unwrap();
+        assert!(wrong.to_string().contains("--checksum"), "{wrong}");
+        drop(opened);
+        assert!(fs::read_dir(dir.path().join("tmp")).unwrap().next().is_none());
+    }
+}

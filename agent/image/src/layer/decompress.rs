@@ -1,0 +1,123 @@
+//! Compression of layers, told by its first bytes: media types are wrong too often.
+
+use std::fmt;
+use std::io::{self, BufRead, BufReader, Read};
+
+use bzip2::bufread::MultiBzDecoder;
+use shoal_files::archive::is_plain;
+
+use super::LayerError;
+use super::decompression_limit::{ANY_ARCHIVE, Plain};
+use super::xz::XzReader;
+
+/// How a layer is compressed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[allow(missing_docs)]
+pub enum Compression {
+    None,
+    Gzip,
+    Zstd,
+}
+
+/// What a zstd stream may ask a reader to remember, as a power of two: 128 MiB, which is what the
+/// strongest level of the `zstd` command asks for and the most that it reads without being told.
+const MAX_WINDOW: u32 = 27;
+
+/// Bytes that [`Compression::detect`] wants to see: a tar header.
+pub(crate) const PEEK: usize = 512;
+
+impl Compression {
+    /// Tells the compression by its magic number. Those that aren't supported are an error.
+    pub(super) fn detect(start: &[u8]) -> Result<Self, LayerError> {
+        match start {
+            _ if is_plain(start) => Ok(Self::None),
+            [0x1f, 0x8b, ..] => Ok(Self::Gzip),
+            // A frame, or a skippable frame before it (RFC 8878, 3.1).
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Ok(Self::Zstd),
+            [b'B', b'Z', b'h', ..] => Err(LayerError::Compression("bzip2")),
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Err(LayerError::Compression("xz")),
+            [0x04, 0x22, 0x4d, 0x18, ..] => Err(LayerError::Compression("lz4")),
+            _ => Ok(Self::None),
+        }
+    }
+
+    /// A reader of the bytes behind the compression.
+    pub(super) fn reader<'a>(self, source: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
+        Ok(match self {
+            Self::None => Box::new(source),
+            Self::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(source)),
+            Self::Zstd => {
+                let mut decoder = zstd::Decoder::with_buffer(source)?;
+                decoder.window_log_max(MAX_WINDOW)?;
+                Box::new(decoder)
+            }
+        })
+    }
+
+    /// The OCI media type of a layer that is compressed like this.
+    pub(crate) const fn media_type(self) -> oci_spec::image::MediaType {
+        match self {
+            Self::None => oci_spec::image::MediaType::ImageLayer,
+            Self::Gzip => oci_spec::image::MediaType::ImageLayerGzip,
+            Self::Zstd => oci_spec::image::MediaType::ImageLayerZstd,
+        }
+    }
+}
+
+/// What archives are compressed with that people make. Layers aren't: no registry has a name for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Foreign {
+    Bzip2,
+    Xz,
+}
+
+impl Foreign {
+    pub(crate) fn detect(start: &[u8]) -> Option<Self> {
+        match start {
+            _ if is_plain(start) => None,
+            [b'B', b'Z', b'h', ..] => Some(Self::Bzip2),
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Self::Xz),
+            _ => None,
+        }
+    }
+}
+
+/// An archive's bytes without their compression, if there is one: gzip, zstd, xz or bzip2. Beyond 32 GiB, to read
+/// more of them than gzip could have made of what was read is an error.
+///
+/// # Errors
+///
+/// It can't be read, or is compressed in another way.
+pub fn decompress<'a>(mut source: impl Read + 'a) -> Result<Box<dyn Read + 'a>, LayerError> {
+    let failed = |compression| {
+        move |source: io::Error| LayerError::Decode { compression, source: source.into() }
+    };
+    let mut start = Vec::new();
+    let peeked = source.by_ref().take(PEEK as u64).read_to_end(&mut start);
+    peeked.map_err(failed(Compression::None))?;
+    let foreign = Foreign::detect(&start);
+    let compression = match foreign {
+        None => Compression::detect(&start)?,
+        Some(_) => Compression::None,
+    };
+    let plain = Plain::of(io::Cursor::new(start).chain(source), ANY_ARCHIVE, |packed| {
+        let whole = BufReader::with_capacity(64 << 10, packed);
+        match foreign {
+            Some(Foreign::Bzip2) => Ok(Box::new(MultiBzDecoder::new(whole)) as Box<dyn Read>),
+            Some(Foreign::Xz) => Ok(Box::new(XzReader::new(whole)?)),
+            None => compression.reader(whole),
+        }
+    });
+    Ok(Box::new(plain.map_err(failed(compression))?))
+}
+
+impl fmt::Display for Compression {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::None => "plain",
+            Self::Gzip => "gzip",
+            Self::Zstd => "zstd",
+        })
+    }
+}

@@ -1,0 +1,143 @@
+//! What a manifest names, whatever it is of: an image, an index of several, or anything else that registries keep
+//! (OCI image-spec 1.1, manifest.md and image-index.md). Pure: no I/O.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use crate::oci::digest::Digest;
+use crate::oci::json;
+use crate::oci::manifest::{ManifestError, OCI_INDEX, OCI_MANIFEST};
+use shoal_files::truncate::excerpt;
+
+/// What a registry has to know of a manifest.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Outline {
+    /// What it is.
+    pub media_type: String,
+    /// What it was made for, such as a signature; none of an image.
+    pub artifact_type: Option<String>,
+    /// Blobs that belong to it.
+    pub blobs: Vec<Digest>,
+    /// Other manifests that belong to it.
+    pub manifests: Vec<Digest>,
+    /// The manifest that it is about, such as the image that it signs.
+    pub subject: Option<Digest>,
+    /// Its annotations.
+    pub annotations: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Fields {
+    schema_version: Option<u64>,
+    media_type: Option<String>,
+    artifact_type: Option<String>,
+    config: Option<Descriptor>,
+    layers: Option<Vec<Descriptor>>,
+    manifests: Option<Vec<Descriptor>>,
+    subject: Option<Descriptor>,
+    annotations: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Descriptor {
+    media_type: Option<String>,
+    digest: Digest,
+    urls: Option<Vec<String>>,
+}
+
+impl Outline {
+    /// Reads a manifest that was sent as being of a type.
+    ///
+    /// # Errors
+    ///
+    /// When it is none, is of an old schema, or could be taken for two different things (CVE-2021-41190).
+    pub fn read(content_type: Option<&str>, bytes: &[u8]) -> Result<Self, ManifestError> {
+        let fields: Fields =
+            json::read(bytes).map_err(|error| ManifestError::Json(excerpt(&error.to_string())))?;
+        if let Some(other) = fields.schema_version.filter(|version| *version != 2) {
+            return Err(ManifestError::Schema(other));
+        }
+        let is_index = fields.manifests.is_some();
+        if is_index && (fields.layers.is_some() || fields.config.is_some()) {
+            return Err(ManifestError::Ambiguous);
+        }
+        let sent = content_type.map(|text| text.split(';').next().unwrap_or_default().trim());
+        let own = fields.media_type.filter(|own| !own.is_empty());
+        if let (Some(own), Some(sent)) = (&own, sent)
+            && own != sent
+        {
+            return Err(ManifestError::Type(excerpt(sent)));
+        }
+        if !is_index && fields.config.is_none() {
+            return Err(ManifestError::Type(excerpt(sent.unwrap_or("nothing known"))));
+        }
+        let usual = if is_index { OCI_INDEX } else { OCI_MANIFEST };
+        let media_type = own.or(sent.map(str::to_owned)).unwrap_or_else(|| usual.to_owned());
+        // Without a word about what it was made for, its configuration tells (distribution-spec, "Listing Referrers").
+        let kind = fields.config.as_ref().and_then(|config| config.media_type.clone());
+        let artifact_type = fields.artifact_type.filter(|own| !own.is_empty()).or(kind);
+        // Layers with addresses of their own are kept elsewhere.
+        let is_here = |one: &Descriptor| one.urls.as_ref().is_none_or(Vec::is_empty);
+        let layers = fields.layers.into_iter().flatten();
+        let blobs = fields.config.into_iter().chain(layers).filter(is_here);
+        let manifests = fields.manifests.into_iter().flatten();
+        Ok(Self {
+            media_type,
+            artifact_type,
+            blobs: blobs.map(|one| one.digest).collect(),
+            manifests: manifests.map(|one| one.digest).collect(),
+            subject: fields.subject.map(|one| one.digest),
+            annotations: fields.annotations.unwrap_or_default(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn digest(letter: char) -> String {
+        format!("sha256:{}", String::from(letter).repeat(64))
+    }
+
+    #[test]
+    fn a_manifest_tells_what_belongs_to_it() {
+        let text = format!(
+            r#"{{"schemaVersion":2,"config":{{"mediaType":"text/x","digest":"{}","size":2}},
+                "layers":[{{"digest":"{}","size":1}},{{"digest":"{}","size":1,"urls":["http://a/"]}}],
+                "subject":{{"digest":"{}","size":1}},"annotations":{{"a":"b"}}}}"#,
+            digest('a'),
+            digest('b'),
+            digest('c'),
+            digest('d'),
+        );
+        let outline =
+            Outline::read(Some(&format!("{OCI_MANIFEST}; x=y")), text.as_bytes()).unwrap();
+        let blobs: Vec<&str> = outline.blobs.iter().map(Digest::as_str).collect();
+        assert_eq!(blobs, [digest('a'), digest('b')]);
+        assert_eq!(outline.subject.unwrap().as_str(), digest('d'));
+        assert_eq!(outline.artifact_type.as_deref(), Some("text/x"));
+        assert_eq!((outline.media_type.as_str(), outline.annotations.len()), (OCI_MANIFEST, 1));
+        let index =
+            format!(r#"{{"schemaVersion":2,"manifests":[{{"digest":"{}"}}]}}"#, digest('e'));
+        let outline = Outline::read(None, index.as_bytes()).unwrap();
+        assert_eq!((outline.media_type.as_str(), outline.manifests.len()), (OCI_INDEX, 1));
+    }
+
+    #[test]
+    fn what_could_be_taken_for_something_else_is_refused() {
+        for (sent, text) in [
+            (None, "{}"),
+            (None, "[]"),
+            (None, r#"{"schemaVersion":1,"manifests":[]}"#),
+            (None, r#"{"manifests":[],"layers":[]}"#),
+            (Some(OCI_MANIFEST), r#"{"mediaType":"other","manifests":[]}"#),
+            (None, r#"{"manifests":[{"digest":"sha256:../../x"}]}"#),
+        ] {
+            assert!(Outline::read(sent, text.as_bytes()).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! All registries: how each is reached, and the connections to them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use reqwest::Url;
+
+use super::auth::Authorization;
+use super::client::Client;
+use super::config::{RegistryConfig, Trust, address, is_loopback};
+use super::credentials::{Credentials, Logins};
+use super::ssrf_guard::{Apart, Standing};
+use super::{Mirror, RegistryError, Session};
+use crate::oci::reference::Reference;
+use crate::signature::{self, PublicKey};
+
+/// Registries whose connections are kept for the next pull. Each has a list of authorities of its
+/// own, half a megabyte, and anybody who pulls may make names up.
+const MAX_CLIENTS: usize = 32;
+
+/// How long a mirror that is away is not asked.
+const LEFT_ALONE: Duration = Duration::from_secs(60);
+
+/// Hands out sessions.
+pub(crate) struct Registries {
+    config: RegistryConfig,
+    /// By host.
+    clients: Mutex<HashMap<(String, Standing), (Files, Client)>>,
+    /// When mirrors were found to be away.
+    failed: Mutex<HashMap<String, Instant>>,
+    /// Known once the node has its network.
+    pub(crate) apart: Arc<OnceLock<Apart>>,
+}
+
+/// The files that a client has its authorities and its own certificate from, as they were then. When one
+/// has changed, a new client is made.
+type Files = Vec<(PathBuf, Option<(SystemTime, u64)>)>;
+
+impl Registries {
+    pub(crate) fn new(config: RegistryConfig) -> Self {
+        Self { config, clients: Mutex::default(), failed: Mutex::default(), apart: Arc::default() }
+    }
+
+    /// The keys one of which has to have signed an image; none when it needs no signature.
+    pub(crate) fn signers(&self, image: &Reference) -> &[PublicKey] {
+        signature::keys(&self.config.signers, image)
+    }
+
+    /// The mirrors of a registry that have not failed lately.
+    pub(super) fn mirrors(&self, registry: &str) -> Vec<Mirror> {
+        let mut mirrors = self.config.host(registry).mirrors;
+        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        mirrors
+            .retain(|mirror| failed.get(mirror.host()).is_none_or(|at| at.elapsed() > LEFT_ALONE));
+        mirrors
+    }
+
+    /// A mirror that is away is not asked again at once.
+    pub(super) fn note_failure(&self, mirror: &str, error: &RegistryError) {
+        if error.is_away() {
+            let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+            failed.insert(mirror.to_owned(), Instant::now());
+        }
+    }
+
+    /// Reaches a repository to push an image, parts of which may be in other repositories.
+    pub(crate) async fn session_to_push(
+        &self,
+        reference: &Reference,
+        others: &BTreeSet<&String>,
+        logins: &Logins,
+    ) -> Result<Session, RegistryError> {
+        let others = others.iter().map(|other| format!("repository:{other}:pull"));
+        let own = format!("repository:{}:pull,push", reference.repository());
+        let scopes = std::iter::once(own).chain(others).collect();
+        self.reach(reference.registry(), reference.repository(), scopes, logins, true).await
+    }
+
+    /// Whether a registry takes the credentials.
+    pub(crate) async fn check_login(
+        &self,
+        registry: &str,
+        credentials: Credentials,
+    ) -> Result<(), RegistryError> {
+        let logins = Logins::from_iter([(registry.to_owned(), credentials)]);
+        self.reach(registry, "", Vec::new(), &logins, true).await?.check_login().await
+    }
+
+    /// Reaches a registry and finds out how to talk to it. `is_patient`: also when it has a bad moment.
+    ///
+    /// A registry on this machine for which no authority is named may talk plain HTTP, as in
+    /// Docker: TLS is tried first.
+    pub(super) async fn reach(
+        &self,
+        host: &str,
+        repository: &str,
+        scopes: Vec<String>,
+        logins: &Logins,
+        is_patient: bool,
+    ) -> Result<Session, RegistryError> {
+        let settings = self.config.host(host);
+        let trust = self.config.trust(host)?;
+        let loopback = is_loopback(host);
+        let is_plain = settings.plain_http || self.config.socket(host).is_some();
+        let schemes: &[&str] = match (is_plain, loopback && trust.authorities.is_empty()) {
+            (true, _) => &["http"],
+            (false, true) => &["https", "http"],
+            (false, false) => &["https"],
+        };
+        let base = |scheme: &str| {
+            let url = Url::parse(&format!("{scheme}://{}/v2/", address(host)));
+            url.map_err(|error| RegistryError::address(host, error))
+        };
+        let base_url = base(schemes[0])?;
+        let is_vouched_for =
+            !logins.is_for_strangers || logins.at(host).is_some() || self.config.knows(host);
+        let standing = if is_vouched_for { Standing::VouchedFor } else { Standing::Strange };
+        let mut session = Session {
+            host: host.to_owned(),
+            repository: repository.to_owned(),
+            client: self.client(host, standing, &base_url, &trust)?,
+            base: base_url,
+            credentials: logins.at(host).cloned(),
+            scopes,
+            authorization: Mutex::new(Authorization::None),
+        };
+        let mut over_tls = None;
+        for scheme in schemes {
+            session.base = base(scheme)?;
+            let is_last = *scheme == schemes[schemes.len() - 1];
+            match session.greet(*scheme == "http", is_last && is_patient).await {
+                Ok(()) => return Ok(session),
+                Err(error) if !is_last && error.is_about_tls() => over_tls = Some(error),
+                // Both failed. What is wrong with a certificate says more than the fact that a
+                // port for TLS does not talk plain HTTP.
+                Err(error) => {
+                    let certificate = over_tls.filter(RegistryError::is_about_certificate);
+                    return Err(certificate.unwrap_or(error));
+                }
+            }
+        }
+        Err(over_tls.unwrap_or(RegistryError::Refused { host: host.to_owned() }))
+    }
+
+    fn client(
+        &self,
+        host: &str,
+        standing: Standing,
+        base: &Url,
+        trust: &Trust,
+    ) -> Result<Client, RegistryError> {
+        let stat = |path: &PathBuf| {
+            let metadata = path.metadata().ok()?;
+            Some((metadata.modified().ok()?, metadata.len()))
+        };
+        let files: Files = trust.files().map(|path| (path.clone(), stat(path))).collect();
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (host.to_owned(), standing);
+        if let Some((_, client)) = clients.get(&key).filter(|(known, _)| *known == files) {
+            return Ok(client.clone());
+        }
+        let address = base.host_str().unwrap_or_default();
+        let known = Arc::clone(&self.apart);
+        let apart = Arc::new(move |address| known.get().is_some_and(|apart| apart(address)));
+        let client = match self.config.socket(host) {
+            Some(socket) => Client::at_socket(host, socket)?,
+            None => Client::new(host, address, self.config.ca_place(host), trust, apart, standing)?,
+        };
+        if clients.len() >= MAX_CLIENTS {
+            clients.clear();
+        }
+        clients.insert(key, (files, client.clone()));
+        Ok(client)
+    }
+}

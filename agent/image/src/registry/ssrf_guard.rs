@@ -1,0 +1,316 @@
+//! Where a registry may point to.
+//!
+//! A redirect or a token service is the registry's word. Taken blindly, it has this node ask what
+//! only this node can reach: its own services, or the address on its link where clouds hand out a
+//! machine's keys (169.254.169.254). Names are judged by the addresses that are connected to, so a
+//! name that changes its mind in between gains nothing.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use reqwest::Url;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+
+/// A host that a registry has pointed to, and that may not be asked.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} is this machine, on its own link or a container that may not be asked")]
+pub(crate) struct Near(pub(super) String);
+
+/// What a registry's word is good for, or a stranger's. Resolves the names of others.
+#[derive(Clone)]
+pub(crate) struct Reach(Arc<Settings>);
+
+/// Whether an address is a container's that strangers don't reach.
+pub(crate) type Apart = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
+
+/// Whose choice a registry is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Standing {
+    /// The operator's.
+    VouchedFor,
+    /// Anybody's. On the loopback it may be his own container, at a published port: it counts as far away.
+    Strange,
+}
+
+/// Who reaches an address. A registry points to nothing that is nearer than it is itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Nearness {
+    /// Others than this node do.
+    Afar,
+    /// A container's. The host has ways to all of them, others have not.
+    Apart,
+    /// This machine, or its link.
+    Here,
+}
+
+struct Settings {
+    /// The registry's own host; none for strangers.
+    registry: Option<String>,
+    /// The furthest address that its name has meant. Who owns the name can have it mean this machine too, but not this alone: he
+    /// has to answer.
+    furthest: Mutex<Option<IpAddr>>,
+    /// Hosts of the operator's proxies, which are often on this machine.
+    proxies: BTreeSet<String>,
+    apart: Apart,
+}
+
+impl Reach {
+    /// For a registry, and what it points to.
+    pub(crate) fn new(registry: &str, apart: Apart) -> Self {
+        Self::with(Some(registry.to_owned()), apart)
+    }
+
+    /// For what a registry points to that counts as far away, wherever it is.
+    pub(super) fn from_afar(apart: Apart) -> Self {
+        Self::new("", apart)
+    }
+
+    /// For what people name who may be anybody, as Dockerfiles do. This node's own addresses are as near then as its
+    /// loopback: what listens there may be for its neighbours alone.
+    pub(crate) fn of_strangers(apart: Apart) -> Self {
+        Self::with(None, apart)
+    }
+
+    fn with(registry: Option<String>, apart: Apart) -> Self {
+        let variables = ["http_proxy", "https_proxy", "all_proxy"];
+        let values = variables.iter().flat_map(|name| [name.to_string(), name.to_uppercase()]);
+        let proxies = values.filter_map(|name| proxy_host(&std::env::var(name).ok()?)).collect();
+        Self(Arc::new(Settings { registry, furthest: Mutex::default(), proxies, apart }))
+    }
+
+    /// May this host, which is not the registry's own, be asked? A name's addresses are looked at
+    /// when it is resolved.
+    pub(crate) fn check(&self, host: &str) -> Result<(), Near> {
+        let is_near = literal(host).is_some_and(|address| self.nearness(address) > self.nearest());
+        match is_near || self.0.proxies.contains(host) {
+            true => Err(Near(host.to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    /// May who has taken a connection be listened to? His network may have come to the node since his address was judged.
+    pub(crate) fn check_peer(&self, peer: Option<SocketAddr>) -> Result<(), Near> {
+        let is_apart = |peer: &IpAddr| (self.0.apart)(peer.to_canonical());
+        // The operator's proxy may be a container.
+        let is_refused = self.0.proxies.is_empty() && self.nearest() < Nearness::Apart;
+        let peer = peer.map(|peer| peer.ip()).filter(|peer| is_refused && is_apart(peer));
+        peer.map_or(Ok(()), |peer| Err(Near(peer.to_string())))
+    }
+
+    /// The addresses of a host, without a port.
+    ///
+    /// # Errors
+    /// It has none, or may not be asked.
+    pub(crate) async fn find(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
+        self.check(host).map_err(io::Error::other)?;
+        self.clone().addresses(host.trim_matches(['[', ']']).to_owned()).await
+    }
+
+    fn nearness(&self, address: IpAddr) -> Nearness {
+        if is_near(address) || self.0.registry.is_none() && is_own(address) {
+            Nearness::Here
+        } else if (self.0.apart)(address.to_canonical()) {
+            Nearness::Apart
+        } else {
+            Nearness::Afar
+        }
+    }
+
+    /// That may be asked.
+    fn nearest(&self) -> Nearness {
+        let own = self.0.registry.as_deref().and_then(literal).or_else(|| *self.furthest());
+        own.map_or(Nearness::Afar, |own| self.nearness(own))
+    }
+
+    fn furthest(&self) -> MutexGuard<'_, Option<IpAddr>> {
+        self.0.furthest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn addresses(self, name: String) -> io::Result<Vec<SocketAddr>> {
+        let all = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
+        self.choose(&name, all).map_err(io::Error::other)
+    }
+
+    /// Those of a name's addresses that may be asked.
+    fn choose(&self, name: &str, mut all: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, Near> {
+        // `localhost`: any login can listen at the one of its two addresses that a registry has left free.
+        if all.iter().any(|one| one.is_ipv4() && one.ip().is_loopback()) {
+            all.retain(|one| one.is_ipv4() || !one.ip().is_loopback());
+        }
+        if self.0.registry.as_deref() == Some(name) {
+            let mut furthest = self.furthest();
+            *furthest = all
+                .iter()
+                .map(SocketAddr::ip)
+                .chain(*furthest)
+                .min_by_key(|one| self.nearness(*one));
+        }
+        if !self.0.proxies.contains(name) {
+            let nearest = self.nearest();
+            all.retain(|one| self.nearness(one.ip()) <= nearest);
+        }
+        if all.is_empty() { Err(Near(name.to_owned())) } else { Ok(all) }
+    }
+}
+
+impl Resolve for Reach {
+    fn resolve(&self, name: Name) -> Resolving {
+        let addresses = self.clone().addresses(name.as_str().to_owned());
+        Box::pin(async move { Ok(Box::new(addresses.await?.into_iter()) as Addrs) })
+    }
+}
+
+/// The host of a proxy's address, whose scheme may be left out.
+fn proxy_host(value: &str) -> Option<String> {
+    let url = match value.contains("://") {
+        true => Url::parse(value),
+        false => Url::parse(&format!("http://{value}")),
+    };
+    url.ok()?.host_str().map(str::to_owned)
+}
+
+/// The address that a URL's host is, if it isn't a name.
+fn literal(host: &str) -> Option<IpAddr> {
+    host.trim_matches(['[', ']']).parse().ok()
+}
+
+/// Is that address this node's? Who can't tell says so.
+fn is_own(address: IpAddr) -> bool {
+    super::route_lookup::is_local(address).unwrap_or(true)
+}
+
+/// Where clouds tell a machine its keys, besides 169.254.169.254.
+const METADATA: [IpAddr; 5] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)), // Alibaba
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),   // Azure
+    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),     // Oracle
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)), // Amazon
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)), // Google
+];
+
+/// Is it this machine, on its link, or something that answers to it alone?
+fn is_near(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        address if METADATA.contains(&address) => true,
+        IpAddr::V4(address) => {
+            // All of 0.0.0.0/8 means "this host" (RFC 1122, 3.2.1.3).
+            address.is_loopback() || address.is_link_local() || address.octets()[0] == 0
+        }
+        IpAddr::V6(address) => {
+            address.is_loopback() || address.is_unspecified() || address.is_unicast_link_local()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_has_taken_a_connection_is_judged_once_more() {
+        let apart = Arc::new(|address: IpAddr| address.to_string() == "10.65.0.9");
+        let (furthest, proxies) = Default::default();
+        let reach = Reach(Arc::new(Settings { registry: None, furthest, proxies, apart }));
+        let peer = |text: &str| reach.check_peer(text.parse().ok());
+        assert!(peer("10.65.0.9:80").is_err() && peer("192.0.2.1:80").is_ok());
+    }
+
+    #[test]
+    fn localhost_is_one_address() {
+        let reach = Reach::new("localhost", Arc::new(|_| false));
+        let [six, four] = ["[::1]:0", "127.0.0.1:0"].map(|text| text.parse().unwrap());
+        assert_eq!(reach.choose("localhost", vec![six, four]).unwrap(), [four]);
+        assert_eq!(reach.choose("localhost", vec![six]).unwrap(), [six]);
+    }
+
+    #[test]
+    fn this_machine_and_its_link_are_near() {
+        for address in [
+            "127.0.0.1",
+            "127.9.9.9",
+            "0.0.0.0",
+            "169.254.169.254",
+            "::1",
+            "::",
+            "fe80::1",
+            "fd00:ec2::254",
+            "::ffff:100.100.100.200",
+            "::ffff:127.0.0.1",
+        ] {
+            assert!(is_near(address.parse().unwrap()), "{address}");
+        }
+        for address in ["10.0.0.1", "192.168.1.1", "1.1.1.1", "fd00::1", "2001:db8::1"] {
+            assert!(!is_near(address.parse().unwrap()), "{address}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_registry_that_is_near_points_to_what_is() {
+        let distant = Reach::new("192.0.2.1", Arc::new(|_| false));
+        for host in ["127.0.0.1", "[::1]", "169.254.169.254", "[fe80::1]"] {
+            assert!(distant.check(host).is_err(), "{host}");
+            assert!(Reach::new("127.0.0.1", Arc::new(|_| false)).check(host).is_ok(), "{host}");
+        }
+        assert!(distant.check("10.0.0.1").is_ok());
+        assert!(distant.clone().addresses("localhost".to_owned()).await.is_err());
+        let here =
+            Reach::new("localhost", Arc::new(|_| false)).addresses("localhost".to_owned()).await;
+        assert!(!here.unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_name_that_has_meant_another_host_never_means_this_one() {
+        let reach =
+            Reach::new("evil", Arc::new(|address| address == IpAddr::from([10, 208, 4, 2])));
+        let choose = |name: &str, all: &[&str]| {
+            let all = all.iter().map(|one| SocketAddr::new(one.parse().unwrap(), 0)).collect();
+            reach.choose(name, all).unwrap_or_default().len()
+        };
+        assert_eq!(choose("evil", &["10.208.4.2"]), 1);
+        assert!(reach.check("10.208.4.2").is_ok() && reach.check("127.0.0.1").is_err());
+        assert_eq!(choose("evil", &["127.0.0.9", "192.0.2.1"]), 1);
+        for name in ["evil", "other"] {
+            assert_eq!(choose(name, &["127.0.0.1", "10.208.4.2"]), 0, "{name}");
+        }
+        assert!(reach.check("10.208.4.2").is_err());
+    }
+
+    #[test]
+    fn a_registry_may_be_asked_for_before_its_network_is_there() {
+        let is_there = Arc::new(std::sync::OnceLock::new());
+        let known = Arc::clone(&is_there);
+        let reach = Reach::new("own", Arc::new(move |_| known.get().is_some()));
+        let choose = || reach.choose("own", vec![([10, 208, 4, 2], 0).into()]);
+        assert!(choose().is_ok() && is_there.set(()).is_ok() && choose().is_ok());
+    }
+
+    #[tokio::test]
+    async fn strangers_name_none_of_this_nodes_addresses() {
+        let container: IpAddr = "10.208.4.2".parse().unwrap();
+        let reach = Reach::of_strangers(Arc::new(move |address| address == container));
+        assert!(reach.find("localhost").await.is_err() && reach.find("[::1]").await.is_err());
+        for host in ["10.208.4.2", "[::ffff:10.208.4.2]"] {
+            assert!(reach.check(host).is_err() && reach.find(host).await.is_err(), "{host}");
+        }
+        assert!(reach.check("192.0.2.1").is_ok());
+        // Where this node has a way out, its own end of that. Nothing is sent.
+        let own = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
+        if own.connect("192.0.2.1:9").is_ok() {
+            let address = own.local_addr().unwrap().ip().to_string();
+            assert!(reach.check(&address).is_err(), "{address}");
+            assert!(
+                Reach::new("192.0.2.1", Arc::new(|_| false)).check(&address).is_ok(),
+                "a registry may be here"
+            );
+        }
+    }
+
+    #[test]
+    fn a_proxy_is_known_with_and_without_a_scheme() {
+        assert_eq!(proxy_host("http://user:secret@proxy.lan:3128/").unwrap(), "proxy.lan");
+        assert_eq!(proxy_host("localhost:3128").unwrap(), "localhost");
+        assert_eq!(proxy_host(""), None);
+    }
+}

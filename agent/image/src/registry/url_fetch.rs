@@ -1,0 +1,101 @@
+//! Files at addresses that somebody else names, as Dockerfiles do: from anywhere but this machine and its link.
+
+use std::sync::Arc;
+
+use reqwest::header::LOCATION;
+use reqwest::{Client, Response, Url};
+
+use super::client::{REDIRECTS, SILENCE, builder, is_redirect};
+use super::config::Trust;
+use super::ssrf_guard::Reach;
+use shoal_files::truncate::excerpt;
+
+/// Asks for a file where `reach` lets it; its body is still to come.
+///
+/// # Errors
+/// In words: nothing may be asked there, nobody answers, or the answer is no file.
+pub(crate) async fn get(address: &str, reach: &Reach) -> Result<Response, String> {
+    let url = Url::parse(address).map_err(|error| format!("it is no address: {error}"))?;
+    let client = builder(&Trust::default()).map_err(|error| error.to_string())?;
+    let client = client.read_timeout(SILENCE).dns_resolver(Arc::new(reach.clone())).build();
+    let response = follow(&client.expect("a client of fixed settings"), &url, reach).await?;
+    match response.status() {
+        status if status.is_success() => Ok(response),
+        status => Err(format!("the server answers {status}")),
+    }
+}
+
+/// Each redirect is a request of its own. Those that the library follows take headers of the first along: its login, the
+/// proxy's, and its address as the `Referer`.
+async fn follow(client: &Client, url: &Url, reach: &Reach) -> Result<Response, String> {
+    let (mut at, mut has_left) = (url.clone(), false);
+    for _ in 0..=REDIRECTS {
+        reach.check(at.host_str().unwrap_or_default()).map_err(|near| near.to_string())?;
+        let response = client.get(at.clone()).send().await;
+        let response = response.map_err(|error| reason(&error.without_url()))?;
+        reach.check_peer(response.remote_addr()).map_err(|near| near.to_string())?;
+        let location = response.headers().get(LOCATION).filter(|_| is_redirect(&response));
+        let Some(location) = location else { return Ok(response) };
+        let next = at.join(&String::from_utf8_lossy(location.as_bytes()));
+        let mut next = next.map_err(|_| "it points nowhere")?;
+        if at.scheme() == "https" && next.scheme() != "https" {
+            return Err("it points to a place without TLS".to_owned());
+        }
+        has_left |= next.origin() != url.origin();
+        if !has_left && next.username().is_empty() {
+            // Only an address without a host takes none.
+            let _ = (next.set_username(url.username()), next.set_password(url.password()));
+        }
+        at = next;
+    }
+    Err("it points on and on".to_owned())
+}
+
+/// The innermost reason says most.
+pub(crate) fn reason(error: &reqwest::Error) -> String {
+    let mut cause: &dyn std::error::Error = error;
+    while let Some(next) = cause.source() {
+        cause = next;
+    }
+    excerpt(&cause.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+    use std::thread::{self, JoinHandle};
+
+    use super::*;
+
+    /// Points to these places, one for each request; at an empty one it has the file. Returns the requests' heads.
+    fn serve<const N: usize>(at: TcpListener, places: [String; N]) -> JoinHandle<[String; N]> {
+        let answer = move |place: String| {
+            let (mut stream, _) = at.accept().unwrap();
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let head = lines.take_while(|line| !line.is_empty()).collect();
+            let status = if place.is_empty() { 200 } else { 302 };
+            let answer = format!("HTTP/1.0 {status} So\r\nLocation: {place}\r\n\r\n");
+            stream.write_all(answer.as_bytes()).unwrap();
+            head
+        };
+        thread::spawn(|| places.map(answer))
+    }
+
+    #[tokio::test]
+    async fn nothing_of_an_address_goes_to_the_servers_that_it_points_to() {
+        let [named, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let [here, there] = [&named, &other].map(|one| one.local_addr().unwrap());
+        let named = serve(named, [format!("http://{here}/1"), format!("//{there}/2"), "".into()]);
+        let other = serve(other, ["/3".into(), format!("http://{here}/4")]);
+        let url = format!("http://ann:p%40ss@{here}/?token=secret").parse().unwrap();
+        let client = builder(&Trust::default()).unwrap().no_proxy().build().unwrap();
+        let reach = Reach::new("127.0.0.1", Arc::new(|_| false));
+        assert_eq!(follow(&client, &url, &reach).await.unwrap().status(), 200);
+        let has_login = named.join().unwrap().map(|head| head.contains("Basic YW5uOnBAc3M="));
+        assert_eq!(has_login, [true, true, false]);
+        for head in other.join().unwrap() {
+            assert!(!head.contains("Basic") && !head.contains("secret"), "{head}");
+        }
+    }
+}

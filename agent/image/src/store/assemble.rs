@@ -1,0 +1,194 @@
+//! From documents, and layers that are here, to an image.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use oci_spec::image::{Descriptor, ImageManifest, ImageManifestBuilder, MediaType};
+use serde_json::{Map, Value, json};
+use shoal_proto::spec::platform::Platform;
+
+use crate::error::ImageError;
+use crate::oci::digest::Digest;
+use crate::oci::manifest;
+use crate::oci::reference::Reference;
+use crate::store::{Inner, LayerBlob, Lease, Record};
+
+/// All of an image but its layers.
+pub(crate) struct Documents {
+    /// Its configuration, whose digest is the image's id.
+    pub(crate) config: (Digest, Bytes),
+    /// Its manifest, then the indexes that it came by, with their digests. None: a manifest is made.
+    pub(crate) manifests: Vec<(Digest, Bytes)>,
+    /// What it runs on, where the configuration does not say so.
+    pub(crate) platform: Platform,
+}
+
+/// What the newest layer of an image is, for its history; empty texts are left out.
+pub(crate) struct Step<'a> {
+    pub(crate) created_by: &'a str,
+    pub(crate) author: &'a str,
+    pub(crate) comment: &'a str,
+}
+
+/// The beginning of a configuration (OCI image-spec, config.md).
+pub(crate) fn configuration_for(platform: &Platform) -> Map<String, Value> {
+    let mut config = Map::new();
+    config.insert("os".to_owned(), platform.os.as_str().into());
+    config.insert("architecture".to_owned(), platform.architecture.as_str().into());
+    if let Some(variant) = &platform.variant {
+        config.insert("variant".to_owned(), variant.as_str().into());
+    }
+    config
+}
+
+/// A configuration that says what the image is made of now, by whom and when.
+pub(crate) fn configuration(
+    mut config: Map<String, Value>,
+    layers: &[Digest],
+    step: &Step<'_>,
+) -> (Digest, Bytes) {
+    let created = jiff::Timestamp::now().to_string();
+    // Those of the container that an older image was made of.
+    for old in ["container", "container_config", "docker_version", "id", "parent"] {
+        config.remove(old);
+    }
+    let told = [
+        ("created", created.as_str()),
+        ("created_by", step.created_by),
+        ("author", step.author),
+        ("comment", step.comment),
+    ];
+    let told = told.into_iter().filter(|(_, text)| !text.is_empty());
+    let told: Map<_, _> = told.map(|(name, text)| (name.to_owned(), text.into())).collect();
+    if !step.author.is_empty() {
+        config.insert("author".to_owned(), step.author.into());
+    }
+    let mut history = match config.remove("history") {
+        Some(Value::Array(history)) => history,
+        _ => Vec::new(),
+    };
+    history.push(told.into());
+    config.insert("history".to_owned(), history.into());
+    config.insert("created".to_owned(), created.into());
+    let diff_ids: Vec<&str> = layers.iter().map(Digest::as_str).collect();
+    config.insert("rootfs".to_owned(), json!({"type": "layers", "diff_ids": diff_ids}));
+    let bytes = Value::from(config).to_string().into_bytes();
+    (Digest::of(&bytes), bytes.into())
+}
+
+impl Inner {
+    /// Makes an image of documents that have been checked, and of layers that are here and leased, and
+    /// gives it names that others may have had. `pulled`: when a registry was asked what they mean.
+    pub(crate) fn keep_image(
+        self: &Arc<Self>,
+        mut documents: Documents,
+        names: &[Reference],
+        pulled: Option<SystemTime>,
+    ) -> Result<Digest, ImageError> {
+        let (id, config_bytes) = documents.config;
+        let read = manifest::read_config(&config_bytes);
+        let (config, layers) = read.map_err(|source| ImageError::Manifest {
+            image: id.to_string(),
+            what: "configuration",
+            source,
+        })?;
+        if documents.manifests.is_empty() {
+            let manifest = self.make_manifest(&id, config_bytes.len() as u64, &layers)?;
+            documents.manifests.push((Digest::of(&manifest), manifest.into()));
+        }
+        let size = layers.iter().filter_map(|layer| self.content.layer_size(layer)).sum();
+        let record = Record {
+            manifest: documents.manifests[0].0.clone(),
+            documents: documents.manifests.iter().map(|(digest, _)| digest.clone()).collect(),
+            layers: layers.clone(),
+            size,
+            signatures: BTreeMap::new(),
+            created: config.created().as_deref().and_then(|text| text.parse().ok()),
+            platform: manifest::platform_of(&config).unwrap_or(documents.platform),
+        };
+        let mut all = documents.manifests;
+        let top = all[all.len() - 1].0.clone();
+        all.push((id.clone(), config_bytes));
+        let _lease = Lease::new(self, all.iter().map(|(digest, _)| digest.clone()).collect());
+        self.keep_documents(&all)?;
+        self.content.use_now(&id);
+        self.add(|index| {
+            index.insert(id.clone(), record, names, &top);
+            if let Some(at) = pulled {
+                names.iter().for_each(|name| index.set_pulled(name, at));
+            }
+            Ok(())
+        })?;
+        self.content.wait_no_more(&layers);
+        Ok(id)
+    }
+
+    /// Keeps documents, which the caller has leased.
+    pub(crate) fn keep_documents<'a>(
+        &self,
+        documents: impl IntoIterator<Item = &'a (Digest, Bytes)>,
+    ) -> Result<(), ImageError> {
+        for (digest, bytes) in documents {
+            if !self.content.has_blob(digest) {
+                self.content.write_blob(digest, bytes)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A manifest of a configuration and of layers as they are stored here.
+    pub(crate) fn make_manifest(
+        &self,
+        config: &Digest,
+        config_size: u64,
+        layers: &[Digest],
+    ) -> Result<Vec<u8>, ImageError> {
+        let blob = |layer: &Digest| {
+            let blob = self.content.layer_blob(layer);
+            blob.ok_or_else(|| ImageError::ContentGone { content: layer.clone() })
+        };
+        let blobs = layers.iter().map(blob).collect::<Result<Vec<_>, _>>()?;
+        Ok(to_json(&manifest(config, config_size, &blobs)))
+    }
+}
+
+fn manifest(config: &Digest, config_size: u64, layers: &[LayerBlob]) -> ImageManifest {
+    let layers = layers
+        .iter()
+        .map(|layer| descriptor(layer.compression.media_type(), layer.size, &layer.digest));
+    ImageManifestBuilder::default()
+        .schema_version(2u32)
+        .media_type(MediaType::ImageManifest)
+        .config(descriptor(MediaType::ImageConfig, config_size, config))
+        .layers(layers.collect::<Vec<_>>())
+        .build()
+        .expect("all fields that a manifest needs are set")
+}
+
+/// An index of images for several platforms (image-spec, image-index.md).
+pub(crate) fn index(manifests: &[(Digest, Bytes, Platform)]) -> (Digest, Bytes) {
+    let entries = manifests.iter().map(|(digest, bytes, platform)| {
+        let kind = manifest::media_type(bytes).into();
+        let mut entry = serde_json::to_value(descriptor(kind, bytes.len() as u64, digest));
+        if let Ok(entry) = &mut entry {
+            entry["platform"] = serde_json::to_value(platform).unwrap_or_default();
+        }
+        entry.unwrap_or_default()
+    });
+    let entries: Vec<Value> = entries.collect();
+    let kind = MediaType::ImageIndex.to_string();
+    let bytes = to_json(&json!({"schemaVersion": 2, "mediaType": kind, "manifests": entries}));
+    (Digest::of(&bytes), bytes.into())
+}
+
+pub(crate) fn descriptor(kind: MediaType, size: u64, digest: &Digest) -> Descriptor {
+    let digest: oci_spec::image::Digest =
+        digest.as_str().parse().expect("oci-spec knows every digest that this crate makes");
+    Descriptor::new(kind, size, digest)
+}
+
+pub(crate) fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("documents of strings and numbers are JSON")
+}

@@ -1,0 +1,104 @@
+//! What a power cut leaves of a store: the blocks of its disk, as they are in that moment.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::slice;
+
+use shoal_proto::spec::platform::Platform;
+use tempfile::TempDir;
+
+use crate::oci::digest::Digest;
+use crate::progress::Counter;
+use crate::registry::RegistryConfig;
+use crate::store::assemble::{Documents, Step, configuration, configuration_for};
+use crate::store::{ImageStore, Lease};
+
+/// Bytes of a disk.
+const SIZE: u64 = 32 << 20;
+
+/// A disk of its own, in a file.
+struct Disk(TempDir);
+
+impl Disk {
+    /// None where nobody may mount one.
+    fn new() -> Option<Self> {
+        if !rustix::process::geteuid().is_root() {
+            return None;
+        }
+        let disk = Self(tempfile::tempdir().unwrap());
+        let blocks = disk.path("blocks");
+        File::create(&blocks).unwrap().set_len(SIZE).unwrap();
+        let made = Command::new("mkfs.ext4").arg("-q").arg(&blocks).status();
+        let is_made = made.is_ok_and(|made| made.success());
+        (is_made && disk.mount("blocks", "now")).then_some(disk)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// As XFS, it may have a file's new name before what is in it.
+    fn mount(&self, blocks: &str, at: &str) -> bool {
+        fs::create_dir(self.path(at)).unwrap();
+        let mut mount = Command::new("mount");
+        mount.args(["-o", "loop,noauto_da_alloc"]).args([self.path(blocks), self.path(at)]);
+        mount.status().is_ok_and(|mounted| mounted.success())
+    }
+
+    async fn open(&self, at: &str) -> ImageStore {
+        ImageStore::open(&self.path(at), RegistryConfig::default()).await.unwrap()
+    }
+
+    /// The store as the next agent finds it.
+    async fn cut_power(&self) -> ImageStore {
+        // Whoever has a file of his own written has all names written with it.
+        File::create(self.path("now/other")).unwrap().sync_all().unwrap();
+        fs::copy(self.path("blocks"), self.path("left")).unwrap();
+        assert!(self.mount("left", "then"));
+        self.open("then").await
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        for at in ["then", "now"] {
+            let mut unmount = Command::new("umount");
+            let _ = unmount.arg("-l").arg(self.path(at)).stderr(Stdio::null()).status();
+        }
+    }
+}
+
+#[tokio::test]
+async fn what_the_registry_takes_of_an_image_is_whole() {
+    let Some(disk) = Disk::new() else { return };
+    let store = disk.open("now").await;
+    let bytes = vec![7; 100_000];
+    let digest = Digest::of(&bytes);
+    let _lease = Lease::new(&store.inner, vec![digest.clone()]);
+    store.inner.content.write_blob(&digest, &bytes).unwrap();
+    store.shelf().adopt(&digest).await.unwrap();
+    let left = disk.cut_power().await;
+    let found = left.shelf().open(&digest).await.unwrap();
+    assert_eq!(found.map(|(_, size)| size), Some(100_000));
+}
+
+#[tokio::test]
+async fn a_layer_that_is_packed_for_a_registry_is_still_its_images() {
+    let Some(disk) = Disk::new() else { return };
+    let store = disk.open("now").await;
+    let files = disk.path("now/files");
+    fs::create_dir(&files).unwrap();
+    fs::write(files.join("file"), "text").unwrap();
+    let (name, _own) = store.inner.take_layer(&files).unwrap();
+    let (layer, _lease) = store.inner.settle_layer(&name, || true).unwrap();
+    let (platform, step) = (Platform::host(), Step { created_by: "", author: "", comment: "" });
+    let config = configuration(configuration_for(&platform), slice::from_ref(&layer), &step);
+    let documents = Documents { config, manifests: Vec::new(), platform };
+    store.inner.keep_image(documents, &["app:1".parse().unwrap()], None).unwrap();
+    store.settle().await.unwrap();
+    store.inner.compress_layer(&layer, &Counter::default()).unwrap();
+    let left = disk.cut_power().await;
+    assert!(left.resolve("app:1").await.unwrap().is_some());
+    assert_eq!(left.verify(None).await.unwrap(), []);
+}

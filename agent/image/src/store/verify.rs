@@ -1,0 +1,127 @@
+//! Looks whether all that is here is still what its digests say.
+
+use std::io::{self, Write};
+
+use crate::error::ImageError;
+use crate::layer::{Expected, pack_timeless};
+use crate::oci::digest::{Algorithm, Digest, Hasher};
+use crate::store::ingest::{IntakeError, receive_file};
+use crate::store::{ImageStore, Inner, Lease};
+use crate::task::cancel::Stop;
+
+/// Content that is not what it should be.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Damage {
+    /// The image, by its id.
+    pub image: Digest,
+    /// What is wrong with what.
+    pub reason: String,
+}
+
+impl ImageStore {
+    /// Reads all of an image, or of all images, again: its documents, its layers' archives, and the files that
+    /// were unpacked of them. Takes as long as unpacking it did, and as much of the disk as one layer. Dropped, it stops.
+    ///
+    /// # Errors
+    ///
+    /// When there is no such image, or there is no room to look.
+    pub async fn verify(&self, name: Option<&str>) -> Result<Vec<Damage>, ImageError> {
+        let name = name.map(str::to_owned);
+        let stop = Stop::default();
+        let _waiting = stop.when_dropped();
+        self.blocking("to verify", move |store| {
+            let index = store.catalog.current();
+            let mut images = index.images.clone();
+            if let Some(name) = name {
+                let id = index.find(&name)?.ok_or(ImageError::NotHere(name))?;
+                images.retain(|image, _| *image == id);
+            }
+            let mut damages = Vec::new();
+            let mut seen = std::collections::BTreeSet::new();
+            for (id, record) in images {
+                let parts = record.layers.iter().chain(&record.documents).chain([&id]);
+                let _lease = Lease::new(store, parts.cloned().collect());
+                // It may have gone since, to make room for the look at another.
+                if !store.catalog.current().images.contains_key(&id) {
+                    continue;
+                }
+                let mut found = Vec::new();
+                for document in record.documents.iter().chain([&id]) {
+                    let bytes = store.content.read_blob(document);
+                    if !bytes.is_ok_and(|bytes| document.matches(&bytes)) {
+                        found.push(format!("document {document} is not what its digest says"));
+                    }
+                }
+                for layer in record.layers.iter().filter(|layer| seen.insert((*layer).clone())) {
+                    stop.check().map_err(|_| ImageError::Interrupted(layer.to_string()))?;
+                    found.extend(store.look_at_layer(layer, &stop)?);
+                }
+                let damage = |reason| Damage { image: id.clone(), reason };
+                damages.extend(found.into_iter().map(damage));
+            }
+            Ok(damages)
+        })
+        .await
+    }
+}
+
+impl Inner {
+    /// What is wrong with a layer.
+    fn look_at_layer(&self, diff_id: &Digest, stop: &Stop) -> Result<Option<String>, ImageError> {
+        let (Some(blob), Some(root)) =
+            (self.content.layer_blob(diff_id), self.content.layer_files(diff_id))
+        else {
+            return Ok(Some(format!("layer {diff_id} is gone")));
+        };
+        if !self.content.has_blob(&blob.digest) {
+            // It was made here, and its files are all that there is of it.
+            let same = self.open_layer(diff_id, &blob).map(drop);
+            return match same {
+                Err(ImageError::ContentGone { .. }) => Ok(Some(format!(
+                    "the files of layer {diff_id} are not those that it was made of"
+                ))),
+                same => same.map(|()| None),
+            };
+        }
+        let expected = Expected {
+            blob: Some((blob.digest.clone(), blob.size)),
+            diff_id: Some(diff_id.clone()),
+            stop: stop.clone(),
+        };
+        let again = match receive_file(
+            &self.content,
+            &self.content.layout().blob(&blob.digest),
+            expected,
+        ) {
+            Ok(again) => again,
+            Err(IntakeError::Other(error)) => return Err(error),
+            Err(IntakeError::Content(error)) => {
+                return Ok(Some(format!("the archive of layer {diff_id}: {error}")));
+            }
+        };
+        let digest = |root| {
+            let packed = pack_timeless(root, Hashed(Hasher::new(Algorithm::Sha256), stop));
+            packed.map(|hashed| hashed.0.finish())
+        };
+        match (digest(&root), digest(&again.root())) {
+            (Ok(own), Ok(new)) if own == new => Ok(None),
+            (Err(error), _) => Ok(Some(format!("the files of layer {diff_id}: {error}"))),
+            _ => Ok(Some(format!("the files of layer {diff_id} are not those of its archive"))),
+        }
+    }
+}
+
+/// Until nobody waits for it: a small layer can have holes for years.
+struct Hashed<'a>(Hasher, &'a Stop);
+
+impl Write for Hashed<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.check().map_err(io::Error::other)?;
+        self.0.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

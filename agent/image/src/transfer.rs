@@ -1,0 +1,8 @@
+//! Pulls, pushes and tag resolution, using registries, mirrors and peer nodes.
+//!
+//! May depend on every module of this crate except `build`.
+
+pub(crate) mod pull;
+pub(crate) mod push;
+pub(crate) mod resolve;
+pub(crate) mod source_chain;

@@ -1,0 +1,245 @@
+//! Pushes: from an image that is here to a registry, which is sent what it does not have. Layers that were made here
+//! are compressed for it, and each goes as soon as it is ready.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use tokio::sync::Semaphore;
+
+use crate::archive::save::Bundle;
+use crate::error::ImageError;
+use crate::oci::digest::Digest;
+use crate::oci::manifest::{self, Blob, Document};
+use crate::oci::reference::Reference;
+use crate::progress::{Board, LayerState, PullEvent, Row, follow};
+use crate::registry::{Logins, Session};
+use crate::store::{ImageStore, Index, Inner, LayerBlob, Lease, assemble};
+
+/// Blobs that are sent at once, as in Docker.
+const UPLOADS: usize = 5;
+
+impl ImageStore {
+    /// Sends an image to the registry that its name says, and tells `progress` about it. Returns the digest
+    /// that the registry knows it by. Dropped, it stops; what the registry has by then stays there.
+    ///
+    /// # Errors
+    ///
+    /// When there is no such image here, or the registry can't be reached or does not take it.
+    pub async fn push(
+        &self,
+        reference: &Reference,
+        logins: &Logins,
+        progress: impl FnMut(PullEvent) + Send,
+    ) -> Result<Digest, ImageError> {
+        let board = Arc::new(Board::default());
+        let work = push(&self.inner, reference, logins, &board);
+        follow(&board, work, progress).await
+    }
+}
+
+async fn push(
+    store: &Arc<Inner>,
+    reference: &Reference,
+    logins: &Logins,
+    board: &Board,
+) -> Result<Digest, ImageError> {
+    let name = reference.familiar();
+    let Some(tag) = reference.tag().filter(|_| reference.digest().is_none()) else {
+        return Err(ImageError::PushDigest(reference.clone()));
+    };
+    let index = store.catalog.current();
+    let id = index.by_reference(reference).ok_or_else(|| ImageError::NotHere(name.clone()))?;
+    let (known, wanted, top) = (Arc::clone(&index), id.clone(), index.top(reference));
+    let listed = store.blocking(&name, move |store| store.listed_with(&known, &wanted, top));
+    let (list, ids) = listed.await?;
+    let layers = layers(&index, &ids);
+    let _lease = Lease::new(store, ids.iter().chain(&layers).cloned().collect());
+    let size = |layer: &Digest| store.content.layer_blob(layer).map_or(0, |blob| blob.size);
+    let rows = layers.iter().map(|layer| Row::new(layer.clone(), size(layer))).collect();
+    let rows: &Vec<Row> = board.rows.get_or_init(|| rows);
+
+    let others = layers.iter().map(|layer| index.repositories_with(layer, reference));
+    let others: Vec<Vec<String>> = others.collect();
+    let readable: BTreeSet<&String> = others.iter().flatten().collect();
+    let session = store.registries.session_to_push(reference, &readable, logins).await?;
+    let transfer = Transfer::new(store, &session);
+    // First what is small: who may not push there is told so before anything is compressed.
+    for id in &ids {
+        transfer.send_config(id).await?;
+    }
+    let sent = layers.iter().zip(&others).zip(rows);
+    try_join_all(sent.map(|((layer, others), row)| transfer.send_layer(layer, others, row)))
+        .await?;
+
+    let mut bundles = Vec::new();
+    for id in ids {
+        let top = index.top(reference);
+        let mut bundle =
+            store.blocking(&name, move |store| store.bundle(&id, top.as_ref())).await?;
+        // So it keeps its digest, and with that its signatures.
+        if let Some(original) = bundle.original.take()
+            && transfer.finds_all_of(&original, &readable).await?
+        {
+            bundle.manifest = (Digest::of(&original), original);
+        }
+        bundles.push(bundle);
+    }
+    let list = list.map(|list| renewed(list, &bundles, &index));
+    if list.is_some() {
+        for Bundle { manifest: (digest, own), .. } in &bundles {
+            let kind = manifest::media_type(own);
+            session.put_manifest(digest.as_str(), kind, own.clone()).await?;
+        }
+    }
+    let (digest, manifest) = list.as_ref().unwrap_or(&bundles[0].manifest).clone();
+    session.put_manifest(tag, manifest::media_type(&manifest), manifest.clone()).await?;
+    let _ = board.resolved.set(digest.clone());
+
+    let names = [reference.at(digest.clone()), reference.clone()];
+    let top = digest.clone();
+    let keep = move |store: &Arc<Inner>| {
+        store.keep_manifests(&bundles, list.as_ref())?;
+        store.add(|index| {
+            // It may have been removed meanwhile, or the tag be another's.
+            if index.by_reference(&names[1]).as_ref() == Some(&id) {
+                index.add_names(&id, &names, &top, SystemTime::now());
+            }
+            Ok(())
+        })
+    };
+    store.blocking(&name, keep).await?;
+    tracing::info!(image = name, %digest, "image pushed");
+    Ok(digest)
+}
+
+/// The layers of images, each once, lowest first.
+fn layers(index: &Index, ids: &[Digest]) -> Vec<Digest> {
+    let all = ids.iter().filter_map(|id| index.images.get(id)).flat_map(|image| &image.layers);
+    distinct(all).cloned().collect()
+}
+
+fn distinct<'a>(all: impl Iterator<Item = &'a Digest>) -> impl Iterator<Item = &'a Digest> {
+    let mut seen = BTreeSet::new();
+    all.filter(move |digest| seen.insert(*digest))
+}
+
+/// An image's parts on their way to a repository.
+struct Transfer<'a> {
+    store: &'a Arc<Inner>,
+    session: &'a Session,
+    /// One for each core.
+    packing: Semaphore,
+    sending: Semaphore,
+}
+
+impl<'a> Transfer<'a> {
+    fn new(store: &'a Arc<Inner>, session: &'a Session) -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let (packing, sending) = (Semaphore::new(cores), Semaphore::new(UPLOADS));
+        Self { store, session, packing, sending }
+    }
+
+    async fn send_config(&self, id: &Digest) -> Result<(), ImageError> {
+        let wanted = id.clone();
+        let read = move |store: &Arc<Inner>| store.content.read_blob(&wanted);
+        let size = self.store.blocking(id.as_str(), read).await?.len() as u64;
+        let path = self.store.content.layout().blob(id);
+        let blob = Blob { digest: id.clone(), size };
+        self.session.upload(&blob, path, &[], &Arc::default()).await?;
+        Ok(())
+    }
+
+    /// Whether the repository has all layers that a manifest names, by itself or of one of `others`.
+    async fn finds_all_of(
+        &self,
+        own: &[u8],
+        others: &BTreeSet<&String>,
+    ) -> Result<bool, ImageError> {
+        let Ok(Document::Manifest(own)) = manifest::read(None, own) else { return Ok(false) };
+        let others: Vec<String> = others.iter().copied().cloned().collect();
+        for layer in &own.layers {
+            if self.session.find(&layer.digest, &others).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// `others`: repositories of the registry that may have the layer.
+    async fn send_layer(
+        &self,
+        layer: &Digest,
+        others: &[String],
+        row: &Row,
+    ) -> Result<(), ImageError> {
+        let counter = row.counter();
+        if let Some(length) = self.store.uncompressed(layer) {
+            let _turn = self.packing.acquire().await;
+            row.set_total(length);
+            counter.set(LayerState::Packing);
+            let (wanted, packed) = (layer.clone(), Arc::clone(&counter));
+            let pack = move |store: &Arc<Inner>| store.compress_layer(&wanted, &packed);
+            self.store.blocking(layer.as_str(), pack).await?;
+            counter.set(LayerState::Waiting);
+            counter.rewind(0);
+        }
+        let blob = self.store.content.layer_blob(layer);
+        let gone = || ImageError::ContentGone { content: layer.clone() };
+        let LayerBlob { digest, size, .. } = blob.ok_or_else(gone)?;
+        row.set_total(size);
+        let _turn = self.sending.acquire().await;
+        let path = self.store.content.layout().blob(&digest);
+        let state = self.session.upload(&Blob { digest, size }, path, others, &counter).await?;
+        counter.set(state);
+        Ok(())
+    }
+}
+
+/// An index, and the ids of the images in it: each once, however often it is listed.
+type Listed = (Option<(Digest, Bytes)>, Vec<Digest>);
+
+/// An index of images as they are packed by now.
+fn renewed(list: (Digest, Bytes), bundles: &[Bundle], index: &Index) -> (Digest, Bytes) {
+    let is_same = match manifest::read(None, &list.1) {
+        Ok(Document::Index(old)) => {
+            distinct(old.digests()).eq(bundles.iter().map(|one| &one.manifest.0))
+        }
+        _ => false,
+    };
+    if is_same {
+        return list;
+    }
+    let listed = bundles.iter().map(|Bundle { manifest: (digest, bytes), config, .. }| {
+        (digest.clone(), bytes.clone(), index.images[&config.0].platform.clone())
+    });
+    assemble::index(&listed.collect::<Vec<_>>())
+}
+
+impl Inner {
+    /// `top`, if it is an index, with the ids of all images in that; none and the image's own when some of them are not in
+    /// `index`.
+    fn listed_with(
+        &self,
+        index: &Index,
+        id: &Digest,
+        top: Option<Digest>,
+    ) -> Result<Listed, ImageError> {
+        let alone = Ok((None, vec![id.clone()]));
+        let Some(top) = top else { return alone };
+        let bytes = self.content.read_blob(&top)?;
+        let Ok(Document::Index(list)) = manifest::read(None, &bytes) else { return alone };
+        let image = |manifest: &Digest| {
+            let mut all = index.images.iter();
+            all.find(|(_, one)| one.documents.contains(manifest)).map(|(id, _)| id.clone())
+        };
+        match list.digests().map(image).collect::<Option<Vec<Digest>>>() {
+            Some(all) if all.len() > 1 => {
+                Ok((Some((top, bytes.into())), distinct(all.iter()).cloned().collect()))
+            }
+            _ => alone,
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Where the parts of an image come from: this node, the others, mirrors, the registry, in this order. Each of them has
+//! its own credentials, and its failures are remembered by themselves.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use crate::error::ImageError;
+use crate::layer::{Feed, LayerError};
+use crate::oci::digest::Digest;
+use crate::oci::manifest::{Blob, MAX_DOCUMENT};
+use crate::oci::reference::Reference;
+use crate::peers::{Search, Wanted};
+use crate::progress::Counter;
+use crate::registry::{Fetched, Logins, RegistryError, Sources};
+use crate::store::ingest::IntakeError;
+use crate::store::{Inner, Lease};
+
+/// In a crowd one gets a document from the registry, and the others wait for that one.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// When the registry has failed this node, it may be that it fails all.
+const LAST_PATIENCE: Duration = Duration::from_secs(10);
+/// How often nodes may spoil a blob before it is had without them: all together, and then one by one.
+pub(crate) const MOST_SPOILT: usize = 5;
+
+/// The sources of one image.
+pub(crate) struct Supply {
+    store: Arc<Inner>,
+    registry: Sources,
+    /// Whoever has the image has all its blobs.
+    manifest: OnceLock<Digest>,
+    /// Documents that others get from here before the image is whole.
+    passed_on: Mutex<Vec<Lease>>,
+    /// Blobs of which nodes have sent something else.
+    spoilt: Mutex<BTreeMap<Digest, Spoilt>>,
+}
+
+#[derive(Default)]
+struct Spoilt {
+    times: usize,
+    /// It has not been asked for again.
+    is_new: bool,
+}
+
+impl Supply {
+    pub(crate) fn new(store: &Arc<Inner>, reference: &Reference, logins: &Logins) -> Self {
+        Self {
+            store: Arc::clone(store),
+            registry: Sources::new(&store.registries, reference, logins),
+            manifest: OnceLock::new(),
+            passed_on: Mutex::default(),
+            spoilt: Mutex::default(),
+        }
+    }
+
+    /// Says which image the blobs are of.
+    pub(crate) fn is_of(&self, manifest: &Digest) {
+        let _ = self.manifest.set(manifest.clone());
+    }
+
+    /// Looks for a blob at other nodes, which are sent here for it meanwhile. Nothing without other nodes.
+    pub(crate) fn search(&self, blob: &Digest) -> Option<Search> {
+        let peers = self.store.peers.get()?;
+        let spoilt = self.spoilt().get(blob).map_or(0, |spoilt| spoilt.times);
+        let manifest = self.manifest.get().cloned();
+        let wanted = Wanted { blob: blob.clone(), manifest, is_last: false, any_form: false };
+        let search = || Search::begin(&self.store, peers, wanted, spoilt > 0);
+        (spoilt < MOST_SPOILT).then(search)
+    }
+
+    /// Looks for a layer by its own digest. Nodes have it in different forms, so one alone is asked, and none is to wait for
+    /// this one.
+    pub(crate) async fn search_layer(&self, diff_id: &Digest) -> Option<Search> {
+        let manifest = self.manifest.get().cloned();
+        let wanted = Wanted { blob: diff_id.clone(), manifest, is_last: true, any_form: true };
+        let search = Search::begin(&self.store, self.store.peers.get()?, wanted, true);
+        search.begin_anew().await;
+        Some(search)
+    }
+
+    fn spoilt(&self) -> MutexGuard<'_, BTreeMap<Digest, Spoilt>> {
+        self.spoilt.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A manifest or an index, by tag or digest; checked. What a tag means only its registry says.
+    pub(crate) async fn document(
+        &self,
+        version: Result<&str, &Digest>,
+    ) -> Result<Fetched, ImageError> {
+        let known;
+        let digest = match version {
+            Err(digest) => digest,
+            Ok(_) if self.store.peers.get().is_none() => {
+                return Ok(self.registry.document(version).await?);
+            }
+            // Registries count who gets a manifest, and not who asks which one it is.
+            Ok(tag) => {
+                known = self.registry.digest(tag).await?;
+                &known
+            }
+        };
+        self.small(digest, MAX_DOCUMENT, self.registry.document(Err(digest))).await
+    }
+
+    /// A configuration, checked.
+    pub(crate) async fn config(&self, config: &Blob) -> Result<Bytes, ImageError> {
+        let (digest, longest) = (&config.digest, config.size.min(MAX_DOCUMENT));
+        let at_registry = async {
+            let bytes = self.registry.small_blob(digest, config.size).await?;
+            Ok(Fetched { digest: digest.clone(), content_type: None, bytes })
+        };
+        Ok(self.small(digest, longest, at_registry).await?.bytes)
+    }
+
+    async fn small(
+        &self,
+        digest: &Digest,
+        longest: u64,
+        at_registry: impl Future<Output = Result<Fetched, RegistryError>>,
+    ) -> Result<Fetched, ImageError> {
+        let is = |bytes| Fetched { digest: digest.clone(), content_type: None, bytes };
+        if let Some(bytes) = self.here(digest).await? {
+            return Ok(is(bytes));
+        }
+        let Some(search) = self.search(digest) else { return Ok(at_registry.await?) };
+        let fetched = match search.document(longest, PATIENCE).await {
+            Some(bytes) => is(bytes),
+            None => match at_registry.await {
+                Ok(fetched) => fetched,
+                Err(error) => {
+                    search.begin_anew().await;
+                    let found = search.document(longest, LAST_PATIENCE).await;
+                    is(found.ok_or(ImageError::Nowhere(error))?)
+                }
+            },
+        };
+        self.pass_on(search, digest, &fetched.bytes).await;
+        Ok(fetched)
+    }
+
+    /// A document that this node has.
+    async fn here(&self, digest: &Digest) -> Result<Option<Bytes>, ImageError> {
+        if !self.store.content.has_blob(digest) {
+            return Ok(None);
+        }
+        let wanted = digest.clone();
+        let read = move |store: &Arc<Inner>| store.content.read_blob(&wanted);
+        Ok(Some(self.store.blocking(digest.as_str(), read).await?.into()))
+    }
+
+    /// Others get a document from here before the image is whole.
+    async fn pass_on(&self, search: Search, digest: &Digest, bytes: &Bytes) {
+        let lease = Lease::new(&self.store, vec![digest.clone()]);
+        let (name, bytes) = (digest.clone(), bytes.clone());
+        let write = move |store: &Arc<Inner>| store.content.write_blob(&name, &bytes);
+        // A disk that takes nothing is found by whoever keeps the image.
+        if self.store.blocking(digest.as_str(), write).await.is_ok() {
+            search.has_it();
+        }
+        self.passed_on.lock().unwrap_or_else(PoisonError::into_inner).push(lease);
+    }
+
+    /// Sends a layer's bytes into `feed`, and its end when all have come; goes on after those that `progress` has
+    /// counted. No error when nobody reads any more: the reader knows why.
+    pub(crate) async fn blob(
+        &self,
+        search: Option<&Search>,
+        blob: &Blob,
+        feed: &mpsc::Sender<Feed>,
+        progress: &Counter,
+    ) -> Result<(), ImageError> {
+        let Some(search) = search else {
+            return Ok(self.registry.blob(&blob.digest, blob.size, feed, progress).await?);
+        };
+        if search.blob(blob.size, feed, progress).await {
+            return Ok(());
+        }
+        let at_registry = self.registry.blob(&blob.digest, blob.size, feed, progress).await;
+        let Err(error) = at_registry else { return Ok(()) };
+        search.begin_anew().await;
+        match search.blob(blob.size, feed, progress).await {
+            true => Ok(()),
+            false => Err(ImageError::Nowhere(error)),
+        }
+    }
+
+    /// What has come of a layer that was looked for at other nodes.
+    pub(crate) async fn settle(
+        &self,
+        search: &Search,
+        blob: &Digest,
+        came: &Result<(), IntakeError>,
+    ) {
+        match came {
+            Ok(()) => search.has_it(),
+            Err(IntakeError::Content(LayerError::Digest { .. })) if search.blame().await => {
+                let mut all = self.spoilt();
+                let spoilt = all.entry(blob.clone()).or_default();
+                *spoilt = Spoilt { times: spoilt.times + 1, is_new: true };
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// What has come was not what it should be: whoever it may be of is asked no more. Returns whether to ask again;
+    /// see [`Sources::distrust`].
+    pub(crate) fn distrust(&self, blob: &Digest, doubts: &mut usize) -> bool {
+        let mut all = self.spoilt();
+        let spoilt = all.get_mut(blob).is_some_and(|spoilt| std::mem::take(&mut spoilt.is_new));
+        spoilt || self.registry.distrust(doubts)
+    }
+}
