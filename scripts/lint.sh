@@ -6,6 +6,9 @@ cd "$(dirname "$0")/.."
 need_to_build
 say "patches of tests/weakened"
 scripts/escapes.sh --check
+say "module layers"
+need python3 python3
+scripts/layers.py
 say "cargo fmt"
 cargo fmt --all --check
 say "one build for the demo and the tests"
