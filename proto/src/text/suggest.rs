@@ -42,22 +42,7 @@ pub fn any_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
 /// alignment).
 #[must_use]
 pub fn slips(one: &str, other: &str) -> usize {
-    let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
-    let mut before = Vec::new();
-    let mut last: Vec<usize> = (0..=other.len()).collect();
-    for (i, from) in one.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, to) in other.iter().enumerate() {
-            let replaced = last[j] + usize::from(from != to);
-            let mut least = replaced.min(last[j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *from == other[j - 1] && one[i - 1] == *to {
-                least = least.min(before[j - 1] + 1);
-            }
-            row.push(least);
-        }
-        before = std::mem::replace(&mut last, row);
-    }
-    last[other.len()]
+    strsim::osa_distance(one, other)
 }
 
 #[cfg(test)]
