@@ -5,7 +5,6 @@
 mod answer;
 mod cache;
 mod forward;
-mod message;
 mod rate_limit;
 mod recv_batch;
 mod resolvers;

@@ -1,13 +1,23 @@
 //! From a query to its response, as far as the node's own names go. Pure.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
-use super::message::{
-    A, AAAA, ANY, AXFR, FORMAT_ERROR, HEADER, IXFR, NO_ERROR, NO_NAME, NOT_IMPLEMENTED, PTR, Query,
-    RESPONSE, Response, SERVER_FAILURE, encoded,
-};
+use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, ResponseCode};
+use hickory_proto::rr::rdata::PTR;
+use hickory_proto::rr::{Name, RData, Record, RecordType};
+use hickory_proto::serialize::binary::BinDecodable;
+
 use super::zone::Zones;
+
+/// TTL of local records in seconds. Clients must not cache them, so that a removed endpoint is
+/// absent from the next lookup.
+const TTL: u32 = 0;
+/// Largest UDP response with EDNS, in bytes. This size avoids fragmentation on common paths.
+const MAX_EDNS_PAYLOAD: u16 = 1232;
+/// Maximum number of entries in each section of a query. Name compression would otherwise let a
+/// small packet expand to thousands of names.
+const MAX_SECTION_ENTRIES: u16 = 4;
 
 /// What to do about a packet.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,43 +31,64 @@ pub(super) enum Answer {
 }
 
 pub(super) fn answer(zones: &Zones, client: IpAddr, packet: &[u8], datagram: bool) -> Answer {
-    let Some(query) = Query::read(packet) else {
-        return malformed(packet);
+    let Some(query) = parse_query(packet) else { return reject_malformed(packet) };
+    let send =
+        |response| encode(&query, &response, datagram).map_or(Answer::Ignore, Answer::Response);
+    if query.metadata.op_code != OpCode::Query {
+        return send(response_to(&query, ResponseCode::NotImp));
+    }
+    let [question] = query.queries.as_slice() else {
+        return send(response_to(&query, ResponseCode::FormErr));
     };
-    if query.is_response() {
-        return Answer::Ignore;
+    let (name, kind) = (question.name(), question.query_type());
+    // Never forward a zone transfer: the upstream resolver may trust the host's address.
+    if matches!(kind, RecordType::AXFR | RecordType::IXFR) {
+        return send(response_to(&query, ResponseCode::NotImp));
     }
-    let refuse = |code| Answer::Response(Response::new(&query, code).finish(datagram));
-    if !query.is_standard() {
-        return refuse(NOT_IMPLEMENTED);
+    let Some(records) = local_records(zones, client, name, kind, query.metadata.id) else {
+        return Answer::Forward;
+    };
+    let mut response = response_to(&query, ResponseCode::NoError);
+    response.metadata.authoritative = true;
+    response
+        .add_answers(records.into_iter().map(|data| Record::from_rdata(name.clone(), TTL, data)));
+    send(response)
+}
+
+/// Returns the records of type `kind` that `client` may see, or `None` if `name` is not local.
+///
+/// A local name without such records yields an empty list, which ends the client's search.
+fn local_records(
+    zones: &Zones,
+    client: IpAddr,
+    name: &Name,
+    kind: RecordType,
+    query_id: u16,
+) -> Option<Vec<RData>> {
+    if kind == RecordType::PTR {
+        let net =
+            name.parse_arpa_name().ok().filter(|net| net.prefix_len() == net.max_prefix_len())?;
+        let labels = zones.name_of(client, net.addr())?.split('.').map(str::as_bytes);
+        return Some(Name::from_labels(labels).into_iter().map(PTR).map(RData::PTR).collect());
     }
-    if query.questions != 1 {
-        return refuse(FORMAT_ERROR);
+    let addresses = zones.lookup(client, &zone_key(name)?)?;
+    let mut records = Vec::new();
+    if matches!(kind, RecordType::A | RecordType::ANY) {
+        records.extend(in_turn(&addresses.four, query_id).copied().map(RData::from));
     }
-    // The host's resolver would take it for the host's, to which it may give its zones.
-    if [AXFR, IXFR].contains(&query.kind) {
-        return refuse(NOT_IMPLEMENTED);
+    if matches!(kind, RecordType::AAAA | RecordType::ANY) {
+        records.extend(in_turn(&addresses.six, query_id).copied().map(RData::from));
     }
-    let Some(name) = query.name() else { return Answer::Forward };
-    let mut response = Response::new(&query, NO_ERROR).authoritative();
-    if query.kind == PTR {
-        let Some(found) = pointer(&name).and_then(|address| zones.name_of(client, address)) else {
-            return Answer::Forward;
-        };
-        if let Some(found) = encoded(found) {
-            response.add(PTR, &found);
-        }
-        return Answer::Response(response.finish(datagram));
+    Some(records)
+}
+
+/// Returns `name` in lowercase without the trailing dot, or `None` if it cannot be a local name.
+fn zone_key(name: &Name) -> Option<String> {
+    let labels: Vec<&[u8]> = name.iter().collect();
+    if !labels.iter().copied().flatten().all(|byte| byte.is_ascii_graphic() && *byte != b'.') {
+        return None;
     }
-    let Some(found) = zones.lookup(client, &name) else { return Answer::Forward };
-    // A name that is known has no records of other types, and says so: no search goes on.
-    if [A, ANY].contains(&query.kind) {
-        in_turn(&found.four, query.id).for_each(|address| response.add(A, &address.octets()));
-    }
-    if [AAAA, ANY].contains(&query.kind) {
-        in_turn(&found.six, query.id).for_each(|address| response.add(AAAA, &address.octets()));
-    }
-    Answer::Response(response.finish(datagram))
+    String::from_utf8(labels.join(&b'.').to_ascii_lowercase()).ok()
 }
 
 /// All of them, each query's beginning with another.
@@ -66,48 +97,64 @@ fn in_turn<T>(addresses: &BTreeSet<T>, id: u16) -> impl Iterator<Item = &T> {
     addresses.iter().cycle().skip(turn).take(addresses.len())
 }
 
-/// FORMERR for a packet that has at least a query's header.
-fn malformed(packet: &[u8]) -> Answer {
-    match packet {
-        [a, b, flags, ..] if packet.len() >= HEADER && flags & RESPONSE == 0 => {
-            let mut error = vec![*a, *b, RESPONSE, FORMAT_ERROR];
-            error.resize(HEADER, 0);
-            Answer::Response(error)
+/// Decodes a query. Returns `None` for a response and for a malformed or oversized message.
+fn parse_query(packet: &[u8]) -> Option<Message> {
+    let Header { metadata, counts } = Header::from_bytes(packet).ok()?;
+    let largest =
+        counts.queries.max(counts.answers).max(counts.authorities).max(counts.additionals);
+    if metadata.message_type != MessageType::Query || largest > MAX_SECTION_ENTRIES {
+        return None;
+    }
+    Message::from_vec(packet).ok()
+}
+
+/// Responds with FORMERR if `packet` starts with the header of a query, and ignores it otherwise.
+fn reject_malformed(packet: &[u8]) -> Answer {
+    match Header::from_bytes(packet) {
+        Ok(Header { metadata, .. }) if metadata.message_type == MessageType::Query => {
+            let error = Message::error_msg(metadata.id, metadata.op_code, ResponseCode::FormErr);
+            error.to_vec().map_or(Answer::Ignore, Answer::Response)
         }
         _ => Answer::Ignore,
     }
 }
 
+/// Creates a response without records that repeats the question section of `query`.
+fn response_to(query: &Message, code: ResponseCode) -> Message {
+    let mut response = Message::response(query.metadata.id, query.metadata.op_code);
+    response.metadata = Metadata::response_from_request(&query.metadata);
+    response.metadata.recursion_available = true;
+    response.metadata.response_code = code;
+    response.queries.clone_from(&query.queries);
+    if query.edns.is_some() {
+        response.edns.insert(Edns::new()).set_max_payload(MAX_EDNS_PAYLOAD);
+    }
+    response
+}
+
+/// Encodes `response`. A UDP response that exceeds the client's limit is truncated, which makes the
+/// client retry over TCP (RFC 6891, section 6.2.3).
+fn encode(query: &Message, response: &Message, datagram: bool) -> Option<Vec<u8>> {
+    let bytes = response.to_vec().ok()?;
+    if datagram && bytes.len() > query.max_payload().min(MAX_EDNS_PAYLOAD).into() {
+        return response.truncate().to_vec().ok();
+    }
+    Some(bytes)
+}
+
 /// The response when nobody could be asked.
 pub(super) fn server_failure(packet: &[u8]) -> Option<Vec<u8>> {
-    refusal(packet, SERVER_FAILURE)
+    refusal(packet, ResponseCode::ServFail)
 }
 
 /// The response to one who may not ask anybody else.
 pub(super) fn no_such_name(packet: &[u8]) -> Option<Vec<u8>> {
-    refusal(packet, NO_NAME)
+    refusal(packet, ResponseCode::NXDomain)
 }
 
-fn refusal(packet: &[u8], code: u8) -> Option<Vec<u8>> {
-    Some(Response::new(&Query::read(packet)?, code).finish(true))
-}
-
-/// `4.3.2.1.in-addr.arpa` is 1.2.3.4; of IPv6 there is a label for each half byte (RFC 3596, section 2.5).
-fn pointer(text: &str) -> Option<IpAddr> {
-    if let Some(nibbles) = text.strip_suffix(".ip6.arpa") {
-        let mut all = 0_u128;
-        let mut count = 0;
-        for nibble in nibbles.rsplit('.') {
-            let digit = u128::from(u8::from_str_radix(nibble, 16).ok()?);
-            (nibble.len() == 1 && count < 32).then_some(())?;
-            all = all << 4 | digit;
-            count += 1;
-        }
-        return (count == 32).then(|| Ipv6Addr::from(all).into());
-    }
-    let mut octets = text.strip_suffix(".in-addr.arpa")?.split('.').map(|part| part.parse().ok());
-    let (d, c, b, a) = (octets.next()??, octets.next()??, octets.next()??, octets.next()??);
-    octets.next().is_none().then(|| Ipv4Addr::new(a, b, c, d).into())
+fn refusal(packet: &[u8], code: ResponseCode) -> Option<Vec<u8>> {
+    let query = parse_query(packet)?;
+    encode(&query, &response_to(&query, code), true)
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::{Duration, Instant};
 
-use super::message::{HEADER, NO_ERROR, NO_NAME, OPT, Record, SOA, after_name};
+use hickory_proto::op::{Header, Query, ResponseCode};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
+use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
 /// Kept at the most, however long their records allow.
 const LONGEST: Duration = Duration::from_secs(3600);
@@ -92,36 +94,38 @@ impl<K: Hash + Eq> Cache<K> {
 
 /// Where the times to live stand, and how long the whole may be kept; none for what may not.
 fn lifetime(response: &[u8]) -> Option<(Vec<usize>, Duration)> {
-    let header = response.get(..HEADER)?;
-    let (is_truncated, code) = (header[2] & 0x02 != 0, header[3] & 0x0f);
-    if is_truncated || !matches!(code, NO_ERROR | NO_NAME) {
+    let mut decoder = BinDecoder::new(response);
+    let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
+    let code = metadata.response_code;
+    if metadata.truncation || !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
         return None;
     }
-    let count = |at: usize| usize::from(u16::from_be_bytes([header[at], header[at + 1]]));
-    let (answers, others) = (count(6), count(8) + count(10));
-    let mut at = HEADER;
-    for _ in 0..count(4) {
-        at = after_name(response, at)? + 4;
+    let answers = usize::from(counts.answers);
+    let others = usize::from(counts.authorities) + usize::from(counts.additionals);
+    for _ in 0..counts.queries {
+        Query::read(&mut decoder).ok()?;
     }
     let mut lifetimes = Vec::new();
     let mut shortest = None;
     // How long it is known that there is nothing.
     let mut none = None;
     for _ in 0..answers + others {
-        let record = Record::read(response, at)?;
-        let seconds = record.lifetime;
-        if record.kind != OPT {
-            lifetimes.push(record.lifetime_at);
-            shortest = Some(shortest.unwrap_or(seconds).min(seconds));
+        // The TTL follows the name, the type and the class (RFC 1035, section 4.1.3).
+        let mut lookahead = decoder.clone(u16::try_from(decoder.index()).ok()?);
+        Name::read(&mut lookahead).ok()?;
+        let ttl_offset = lookahead.index() + 4;
+        let record = Record::read(&mut decoder).ok()?;
+        if record.record_type() != RecordType::OPT {
+            lifetimes.push(ttl_offset);
+            shortest = Some(shortest.unwrap_or(record.ttl).min(record.ttl));
         }
-        if record.kind == SOA {
-            none = Some(u32::from_be_bytes(*record.data.last_chunk()?).min(seconds));
+        if let RData::SOA(soa) = &record.data {
+            none = Some(soa.minimum.min(record.ttl));
         }
-        at = record.end;
     }
     let lifetime = |seconds: u32, most: Duration| Duration::from_secs(seconds.into()).min(most);
     match (answers, code) {
-        (1.., NO_ERROR) => Some((lifetimes, lifetime(shortest?, LONGEST))),
+        (1.., ResponseCode::NoError) => Some((lifetimes, lifetime(shortest?, LONGEST))),
         _ => Some((lifetimes, lifetime(none?, LONGEST_NONE))),
     }
 }

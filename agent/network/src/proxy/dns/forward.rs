@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use hickory_proto::op::{Header, ResponseCode};
+use hickory_proto::serialize::binary::BinDecodable;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
@@ -118,7 +120,9 @@ impl Forwarder {
 
 /// SERVFAIL, NOTIMP or REFUSED (RFC 1035, section 4.1.1).
 fn is_refusal(response: &[u8]) -> bool {
-    response.get(3).is_some_and(|flags| matches!(flags & 0x0f, 2 | 4 | 5))
+    use ResponseCode::{NotImp, Refused, ServFail};
+    Header::from_bytes(response)
+        .is_ok_and(|header| matches!(header.metadata.response_code, ServFail | NotImp | Refused))
 }
 
 fn servers_in(resolv_conf: &Path) -> Vec<SocketAddr> {

@@ -13,6 +13,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use hickory_proto::op::{Header, MessageType, Query};
+use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, send, socket_with};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpStream, UdpSocket};
@@ -20,7 +22,6 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::locked;
-use super::message::{HEADER, RESPONSE, after_name};
 use super::recv_batch::Arrivals;
 
 /// A port takes new questions for so long.
@@ -207,12 +208,13 @@ fn unforeseen_id() -> u16 {
 /// Whether it answers the query: its id and its question come back (RFC 5452, section 9.1). Some
 /// resolvers change the case of names.
 fn answers(query: &[u8], response: &[u8]) -> bool {
-    let Some(end) = after_name(query, HEADER).map(|end| end + 4) else { return false };
-    let question = query.get(HEADER..end).zip(response.get(HEADER..end));
-    question.is_some_and(|(asked, told)| {
-        query[..2] == response[..2]
-            && response[2] & RESPONSE != 0
-            && asked.eq_ignore_ascii_case(told)
+    let read = |packet| {
+        let mut decoder = BinDecoder::new(packet);
+        let metadata = Header::read(&mut decoder).ok()?.metadata;
+        Some((metadata.id, metadata.message_type, Query::read(&mut decoder).ok()?))
+    };
+    read(query).is_some_and(|(id, _, question)| {
+        read(response) == Some((id, MessageType::Response, question))
     })
 }
 
@@ -222,6 +224,11 @@ mod tests {
 
     use super::super::testing::message;
     use super::*;
+
+    /// Length of a DNS header in bytes.
+    const HEADER: usize = 12;
+    /// The QR bit in the third byte of the header.
+    const RESPONSE: u8 = 0x80;
 
     fn question(name: &str) -> Vec<u8> {
         message(0, MessageType::Query, name)[2..].to_vec()

@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use super::*;
 use crate::model::desired::{Attachment, Container, Desired, Endpoint, Network, Service};
