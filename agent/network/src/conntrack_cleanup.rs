@@ -203,14 +203,14 @@ impl Flows {
         let mut found = Vec::new();
         self.each_held(|family, holder, name| {
             if found.len() < count && of.contains(&holder) {
-                found.push((family, name.keep()));
+                found.push((family, name));
             }
         })?;
         let conntrack = Conntrack::open()?;
         found.iter().try_for_each(|(family, name)| conntrack.forget(*family, name))
     }
 
-    fn each_held(&self, mut look: impl FnMut(Family, IpAddr, Name<'_>)) -> io::Result<()> {
+    fn each_held(&self, mut look: impl FnMut(Family, IpAddr, Name)) -> io::Result<()> {
         let places = self.state().places.clone();
         let is_container = |address: &IpAddr| {
             !places.gateways.contains(address)
@@ -321,7 +321,7 @@ impl Flows {
         let mut found = Vec::new();
         conntrack.each(family, which, |flow, name| {
             if !self.state().keep(&flow) {
-                found.push((flow, name.keep()));
+                found.push((flow, name));
             }
         })?;
         // What has come meanwhile leads somewhere by now.
@@ -369,7 +369,7 @@ fn forget_all_of(ended: &BTreeSet<IpAddr>) -> io::Result<usize> {
         for which in readings(family, ended, &[Which::From, Which::LedTo]) {
             conntrack.each(family, which, |flow, name| {
                 if ended.contains(&flow.from) && !flow.is_foreign || ended.contains(&flow.to) {
-                    found.push((family, name.keep()));
+                    found.push((family, name));
                 }
             })?;
         }

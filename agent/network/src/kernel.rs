@@ -5,7 +5,7 @@
 pub(crate) mod bpf;
 pub(crate) mod conntrack;
 pub(crate) mod link;
-pub(crate) mod netlink_dump;
+pub(crate) mod netlink;
 pub(crate) mod port_owner;
 pub(crate) mod rtnl;
 pub(crate) mod subprocess;

@@ -6,11 +6,11 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Range;
 
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 
-use crate::firewall::nft::{ACKNOWLEDGE, REQUEST};
-use crate::kernel::netlink_dump::{self, DUMP, HEADER};
+use crate::kernel::netlink::{delete_entry, dump_table, request};
 use crate::model::firewall::Family;
 
 const GET: u16 = 20;
@@ -37,12 +37,12 @@ pub(super) fn abort(peers: &BTreeSet<IpAddr>) -> io::Result<()> {
     let socket = Socket::new(NETLINK_SOCK_DIAG)?;
     for family in [Family::V4, Family::V6] {
         let mut found = Vec::new();
-        netlink_dump::each(&socket, &message(GET, DUMP, family, &[0; 48]), |body| {
-            let id = body.get(ID).and_then(|id| Id::try_from(id).ok());
+        dump_table(&socket, &message(GET, NLM_F_DUMP, family, &[0; 48]), |frame| {
+            let id = frame.payload().get(ID).and_then(|id| Id::try_from(id).ok());
             found.extend(id.filter(|id| peer(family, id).is_some_and(|one| peers.contains(&one))));
         })?;
         for id in found {
-            netlink_dump::remove(&socket, &message(DESTROY, ACKNOWLEDGE, family, &id))?;
+            delete_entry(&socket, &message(DESTROY, NLM_F_ACK, family, &id))?;
         }
     }
     Ok(())
@@ -58,6 +58,5 @@ fn peer(family: Family, id: &Id) -> Option<IpAddr> {
 /// With an `inet_diag_req_v2`.
 fn message(kind: u16, flags: u16, family: Family, id: &Id) -> Vec<u8> {
     let body = [&[family.number(), TCP, 0, 0][..], &SENDING.to_ne_bytes(), id].concat();
-    let length = ((HEADER + body.len()) as u32).to_ne_bytes();
-    [&length[..], &kind.to_ne_bytes(), &(REQUEST | flags).to_ne_bytes(), &[0; 8], &body].concat()
+    request(kind, flags, &body)
 }

@@ -13,9 +13,6 @@ use crate::model::firewall::Family;
 
 pub(crate) use driver::Nft;
 pub(crate) use generation::generation;
-pub(crate) use set_elements::{
-    ACKNOWLEDGE, ERROR, NESTED, REQUEST, acknowledged, attribute_into, attributes, connect, message,
-};
 use set_elements::{Connection, Set};
 
 /// Whether the program is there and can talk to the kernel.

@@ -3,46 +3,29 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
+use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_DUMP, Nla};
+use netlink_packet_netfilter::NetfilterMessageInner;
+use netlink_packet_netfilter::conntrack::ConntrackAttribute::{
+    self, CtaMark, CtaStatus, CtaTupleOrig, CtaTupleReply,
+};
+use netlink_packet_netfilter::conntrack::{
+    ConntrackMessage, ConntrackMessageType, IPTuple, ProtoTuple, Protocol, Status, Tuple,
+};
 use netlink_sys::Socket;
 
-use crate::firewall::nft::{
-    ACKNOWLEDGE, NESTED, REQUEST, attribute_into, attributes, connect, message,
+use crate::kernel::netlink::{
+    Frame, delete_entry, dump_table, nested, netfilter_request, netfilter_socket, parse_netfilter,
 };
-use crate::kernel::netlink_dump::{self, DUMP};
 use crate::model::firewall::Family;
 
-const CONNTRACK: u16 = 1;
-const GET: u16 = CONNTRACK << 8 | 1;
-const DELETE: u16 = CONNTRACK << 8 | 2;
-/// Bytes of netfilter's own header.
-const HEADER: usize = 4;
-
-const TUPLE_ORIGINAL: u16 = 1;
-const TUPLE_REPLY: u16 = 2;
-const STATUS: u16 = 3;
-const MARK: u16 = 8;
-const FILTER: u16 = 25;
-const TUPLE_IP: u16 = 1;
-const TUPLE_PROTOCOL: u16 = 2;
-const TUPLE_ZONE: u16 = 3;
-const IPV4_SOURCE: u16 = 1;
-const IPV4_DESTINATION: u16 = 2;
-const IPV6_SOURCE: u16 = 3;
-const IPV6_DESTINATION: u16 = 4;
-const PROTOCOL_NUMBER: u16 = 1;
-const SOURCE_PORT: u16 = 2;
-const DESTINATION_PORT: u16 = 3;
-/// Of a filter: which parts of either tuple it is about, and that this is its sender.
-const ORIGINAL_FLAGS: u16 = 1;
-const REPLY_FLAGS: u16 = 2;
-const BY_SOURCE: u32 = 1;
-const UDP: u8 = 17;
-/// `IPS_SEEN_REPLY`: somebody has answered.
-const ANSWERED: u32 = 1 << 1;
-/// `IPS_SRC_NAT`: its sender is seen as another.
-const MASQUERADED: u32 = 1 << 4;
-/// `IPS_DST_NAT`: it was led there by a service's address or a published port.
-const LED_THERE: u32 = 1 << 5;
+// Attributes that netlink-packet-netfilter does not export.
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_TUPLE_ZONE: u16 = 3;
+const CTA_FILTER: u16 = 25;
+const CTA_FILTER_ORIG_FLAGS: u16 = 1;
+const CTA_FILTER_REPLY_FLAGS: u16 = 2;
+const CTA_FILTER_FLAG_IP_SRC: u32 = 1;
 
 /// A connection, or a flow of datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,20 +52,8 @@ pub(crate) struct Flow {
 
 /// What the kernel knows a flow by. For one that was led somewhere that is its way back: its client may begin the next from
 /// the same port before this one is forgotten, and that is led elsewhere.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Name<'a> {
-    direction: u16,
-    tuple: &'a [u8],
-}
-
-impl Name<'_> {
-    /// For [`Conntrack::forget`].
-    pub(crate) fn keep(self) -> Vec<u8> {
-        let mut attribute = Vec::new();
-        attribute_into(&mut attribute, self.direction | NESTED, self.tuple);
-        attribute
-    }
-}
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Name(ConntrackAttribute);
 
 /// Flows that the kernel picks out itself, which costs a hundredth of reading them all. Not by IPv6 addresses:
 /// of those many kernels give all flows but the ones that are asked for (`ctnetlink_filter_match_tuple`).
@@ -98,7 +69,7 @@ impl Conntrack {
     /// # Errors
     /// There is no such table.
     pub(crate) fn open() -> io::Result<Self> {
-        let socket = connect()?;
+        let socket = netfilter_socket()?;
         socket.set_non_blocking(false)?;
         Ok(Self(socket))
     }
@@ -111,12 +82,11 @@ impl Conntrack {
         &self,
         family: Family,
         which: Option<Which>,
-        mut look: impl FnMut(Flow, Name<'_>),
+        mut look: impl FnMut(Flow, Name),
     ) -> io::Result<()> {
-        let mut query = Vec::new();
-        let filter = which.map(filter).unwrap_or_default();
-        message(&mut query, GET, REQUEST | DUMP, family.number(), 0, &filter);
-        netlink_dump::each(&self.0, &query, |entry| {
+        let message = which.map_or(ConntrackMessage::Get(Vec::new()), filter);
+        let request = netfilter_request(family.number(), 0, NLM_F_DUMP, message);
+        dump_table(&self.0, &request, |entry| {
             if let Some((flow, name)) = flow(entry) {
                 look(flow, name);
             }
@@ -127,72 +97,94 @@ impl Conntrack {
     ///
     /// # Errors
     /// The kernel refuses.
-    pub(crate) fn forget(&self, family: Family, name: &[u8]) -> io::Result<()> {
-        let mut order = Vec::new();
-        message(&mut order, DELETE, REQUEST | ACKNOWLEDGE, family.number(), 0, name);
-        netlink_dump::remove(&self.0, &order)
+    pub(crate) fn forget(&self, family: Family, key: &Name) -> io::Result<()> {
+        let message = ConntrackMessage::Delete(vec![key.0.clone()]);
+        delete_entry(&self.0, &netfilter_request(family.number(), 0, NLM_F_ACK, message))
     }
 }
 
-fn nest(into: &mut Vec<u8>, kind: u16, parts: &[(u16, &[u8])]) {
-    let mut body = Vec::new();
-    parts.iter().for_each(|(kind, value)| attribute_into(&mut body, *kind, value));
-    attribute_into(into, kind | NESTED, &body);
-}
-
-fn filter(which: Which) -> Vec<u8> {
-    let (sender, tuple, flags) = match which {
-        Which::From(from) => (from, TUPLE_ORIGINAL, ORIGINAL_FLAGS),
-        Which::LedTo(to) => (to, TUPLE_REPLY, REPLY_FLAGS),
+/// Builds a filtered dump request from untyped attributes. `ConntrackAttribute::Other` would drop
+/// the `NLA_F_NESTED` flag, which the kernel requires on `CTA_FILTER`.
+fn filter(which: Which) -> ConntrackMessage {
+    let (source, tuple, direction) = match which {
+        Which::From(from) => (from, CTA_TUPLE_ORIG, CTA_FILTER_ORIG_FLAGS),
+        Which::LedTo(to) => (to, CTA_TUPLE_REPLY, CTA_FILTER_REPLY_FLAGS),
     };
-    let (mut address, mut filter) = (Vec::new(), Vec::new());
-    nest(&mut address, TUPLE_IP, &[(IPV4_SOURCE, &sender.octets())]);
-    attribute_into(&mut filter, tuple | NESTED, &address);
-    nest(&mut filter, FILTER, &[(flags, &BY_SOURCE.to_ne_bytes())]);
-    filter
-}
-
-fn find(body: &[u8], kind: u16) -> Option<&[u8]> {
-    attributes(body).find(|(found, _)| *found == kind).map(|(_, value)| value)
-}
-
-/// Who sends in that direction.
-fn source(tuple: &[u8]) -> Option<IpAddr> {
-    address(tuple, IPV4_SOURCE, IPV6_SOURCE)
-}
-
-fn address(tuple: &[u8], four: u16, six: u16) -> Option<IpAddr> {
-    let addresses = find(tuple, TUPLE_IP)?;
-    match (find(addresses, four), find(addresses, six)) {
-        (Some(four), _) => Some(<[u8; 4]>::try_from(four).ok()?.into()),
-        (None, six) => Some(<[u8; 16]>::try_from(six?).ok()?.into()),
+    let address = Tuple::Ip(vec![IPTuple::SourceAddress(source.into())]);
+    let flags = DefaultNla::new(direction, CTA_FILTER_FLAG_IP_SRC.to_ne_bytes().to_vec());
+    ConntrackMessage::Other {
+        message_type: ConntrackMessageType::Get.into(),
+        attributes: vec![nested(tuple, &[address]), nested(CTA_FILTER, &[flags])],
     }
 }
 
-fn flow(entry: &[u8]) -> Option<(Flow, Name<'_>)> {
-    let body = entry.get(HEADER..)?;
-    let status = u32::from_be_bytes(find(body, STATUS)?.try_into().ok()?);
-    let (original, reply) = (find(body, TUPLE_ORIGINAL)?, find(body, TUPLE_REPLY)?);
-    let protocol = find(find(reply, TUPLE_PROTOCOL)?, PROTOCOL_NUMBER)?;
-    let port = |tuple, which| {
-        Some(u16::from_be_bytes(find(find(tuple, TUPLE_PROTOCOL)?, which)?.try_into().ok()?))
+/// Addresses and ports of one direction of a flow.
+#[derive(Default)]
+struct TupleFields {
+    source: Option<IpAddr>,
+    destination: Option<IpAddr>,
+    source_port: Option<u16>,
+    destination_port: Option<u16>,
+    is_udp: bool,
+    has_zone: bool,
+}
+
+impl TupleFields {
+    fn new(tuple: &[Tuple]) -> Self {
+        let mut fields = Self::default();
+        for attribute in tuple {
+            match attribute {
+                Tuple::Ip(addresses) => addresses.iter().for_each(|address| match *address {
+                    IPTuple::SourceAddress(address) => fields.source = Some(address),
+                    IPTuple::DestinationAddress(address) => fields.destination = Some(address),
+                    _ => {}
+                }),
+                Tuple::Proto(values) => values.iter().for_each(|value| match *value {
+                    ProtoTuple::Protocol(Protocol::Udp) => fields.is_udp = true,
+                    ProtoTuple::SourcePort(port) => fields.source_port = Some(port),
+                    ProtoTuple::DestinationPort(port) => fields.destination_port = Some(port),
+                    _ => {}
+                }),
+                other => fields.has_zone |= other.kind() == CTA_TUPLE_ZONE,
+            }
+        }
+        fields
+    }
+}
+
+fn flow(entry: &Frame<'_>) -> Option<(Flow, Name)> {
+    let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) =
+        parse_netfilter(entry)?
+    else {
+        return None;
     };
-    let senders = port(original, SOURCE_PORT).zip(port(reply, DESTINATION_PORT));
+    let (mut original_tuple, mut reply_tuple) = (Vec::new(), Vec::new());
+    let (mut status, mut mark) = (Status::empty(), 0);
+    for attribute in attributes {
+        match attribute {
+            CtaTupleOrig(tuple) => original_tuple = tuple,
+            CtaTupleReply(tuple) => reply_tuple = tuple,
+            CtaStatus(value) => status = value,
+            CtaMark(value) => mark = value,
+            _ => {}
+        }
+    }
+    let (original, reply) = (TupleFields::new(&original_tuple), TupleFields::new(&reply_tuple));
+    let source_ports = original.source_port.zip(reply.destination_port);
     let flow = Flow {
-        from: source(original)?,
-        to: source(reply)?,
-        is_udp: protocol == [UDP],
-        is_answered: status & ANSWERED != 0,
-        is_led: status & LED_THERE != 0,
-        ports: port(original, DESTINATION_PORT).zip(port(reply, SOURCE_PORT)),
-        asked: address(original, IPV4_DESTINATION, IPV6_DESTINATION)?,
-        left_by: senders.filter(|_| status & MASQUERADED != 0),
-        is_foreign: find(original, TUPLE_ZONE).is_some(),
-        mark: find(body, MARK).and_then(|mark| mark.try_into().ok()).map_or(0, u32::from_be_bytes),
+        from: original.source?,
+        to: reply.source?,
+        is_udp: reply.is_udp,
+        is_answered: status.contains(Status::SeenReply),
+        is_led: status.contains(Status::DstNat),
+        ports: original.destination_port.zip(reply.source_port),
+        asked: original.destination?,
+        left_by: source_ports.filter(|_| status.contains(Status::SrcNat)),
+        is_foreign: original.has_zone,
+        mark,
     };
-    let (direction, tuple) =
-        if flow.is_led { (TUPLE_REPLY, reply) } else { (TUPLE_ORIGINAL, original) };
-    Some((flow, Name { direction, tuple }))
+    let key = if flow.is_led { CtaTupleReply(reply_tuple) } else { CtaTupleOrig(original_tuple) };
+    Some((flow, Name(key)))
 }
 
 #[cfg(test)]
@@ -200,37 +192,35 @@ mod tests {
     use std::net::UdpSocket;
     use std::process::Command;
 
+    use netlink_packet_core::NLMSG_DONE;
     use nix::sched::{CloneFlags, unshare};
 
     use super::*;
-    use crate::kernel::netlink_dump::{DONE, take_part};
+    use crate::kernel::netlink::{request, visit_entries};
 
     const CLIENT: [u8; 4] = [9, 9, 9, 9];
 
-    fn tuple(source: [u8; 4]) -> Vec<u8> {
-        let mut all = Vec::new();
-        nest(&mut all, TUPLE_IP, &[(IPV4_SOURCE, &source), (IPV4_DESTINATION, &[0; 4])]);
-        nest(&mut all, TUPLE_PROTOCOL, &[(PROTOCOL_NUMBER, &[UDP])]);
-        all
+    fn tuple(source: [u8; 4]) -> Vec<Tuple> {
+        let addresses =
+            vec![IPTuple::SourceAddress(source.into()), IPTuple::DestinationAddress([0; 4].into())];
+        vec![Tuple::Ip(addresses), Tuple::Proto(vec![ProtoTuple::Protocol(Protocol::Udp)])]
     }
 
     #[test]
     fn a_list_is_read_to_its_end_and_may_be_broken() {
-        let status = (LED_THERE | ANSWERED).to_be_bytes();
-        let mut body = Vec::new();
-        attribute_into(&mut body, TUPLE_ORIGINAL | NESTED, &tuple(CLIENT));
-        attribute_into(&mut body, TUPLE_REPLY | NESTED, &tuple([10, 0, 0, 5]));
-        attribute_into(&mut body, STATUS, &status);
-        let (mut part, mut end) = (Vec::new(), Vec::new());
-        message(&mut part, CONNTRACK << 8, 0, Family::V4.number(), 0, &body);
-        message(&mut end, DONE, 0, 0, 0, &[]);
+        let entry = ConntrackMessage::New(vec![
+            CtaTupleOrig(tuple(CLIENT)),
+            CtaTupleReply(tuple([10, 0, 0, 5])),
+            CtaStatus(Status::DstNat | Status::SeenReply),
+        ]);
+        let part = netfilter_request(Family::V4.number(), 0, 0, entry);
+        let end = request(NLMSG_DONE, 0, &[0; 4]);
         let mut found = Vec::new();
-        let mut look =
-            |entry: &[u8]| found.extend(flow(entry).map(|(flow, name)| (flow, name.keep())));
-        assert!(!take_part(&part, &mut look).unwrap());
-        assert!(take_part(&[&part[..], &end].concat(), &mut look).unwrap());
+        let mut look = |entry: &Frame<'_>| found.extend(flow(entry));
+        assert!(!visit_entries(&part, &mut look).unwrap());
+        assert!(visit_entries(&[&part[..], &end].concat(), &mut look).unwrap());
         for broken in [&part[..30], &[1, 2, 3], &[0; 40]] {
-            assert!(!take_part(broken, &mut look).unwrap());
+            assert!(!visit_entries(broken, &mut look).unwrap());
         }
         let flow = Flow {
             from: CLIENT.into(),
@@ -244,7 +234,7 @@ mod tests {
             is_foreign: false,
             mark: 0,
         };
-        let name = Name { direction: TUPLE_REPLY, tuple: &tuple([10, 0, 0, 5]) }.keep();
+        let name = Name(CtaTupleReply(tuple([10, 0, 0, 5])));
         assert_eq!(found, [(flow, name.clone()), (flow, name)]);
     }
 
@@ -268,7 +258,7 @@ mod tests {
         let conntrack = Conntrack::open().unwrap();
         let to = |address: Option<Ipv4Addr>| {
             let mut found = Vec::new();
-            let look = |flow: Flow, name: Name<'_>| found.push((flow.to, name.keep()));
+            let look = |flow: Flow, name: Name| found.push((flow.to, name));
             conntrack.each(Family::V4, address.map(Which::LedTo), look).unwrap();
             found.retain(|(to, _)| to.is_loopback());
             found

@@ -3,12 +3,11 @@
 
 use std::io;
 
+use netlink_packet_core::{DefaultNla, NLM_F_ACK, NlasIterator, parse_u16};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_GENERIC;
 
-use crate::firewall::nft::{
-    ACKNOWLEDGE, NESTED, REQUEST, acknowledged, attribute_into, attributes, message,
-};
+use crate::kernel::netlink::{count_acks, encode, nested, receive, request};
 
 /// `GENL_ID_CTRL` and its `CTRL_CMD_GETFAMILY`: which number ethtool has.
 const CONTROL: u16 = 0x10;
@@ -25,7 +24,6 @@ const BIT_NAME: u16 = 2;
 const BIT_IS_SET: u16 = 3;
 /// netlink's header and generic netlink's.
 const HEADERS: usize = 20;
-const ANSWER: usize = 8 << 10;
 
 /// # Errors
 /// The kernel refuses.
@@ -33,39 +31,33 @@ pub(super) fn set(device: u32, by_hardware: bool) -> io::Result<()> {
     let mut socket = Socket::new(NETLINK_GENERIC)?;
     socket.bind_auto()?;
     let ethtool = family(&socket)?;
-    let [mut header, mut bit, mut bits, mut wanted, mut body, mut order] =
-        [(); 6].map(|()| Vec::new());
-    attribute_into(&mut header, DEVICE, &device.to_ne_bytes());
-    attribute_into(&mut bit, BIT_NAME, b"tx-checksum-ip-generic\0");
+    let mut bit = vec![DefaultNla::new(BIT_NAME, b"tx-checksum-ip-generic\0".to_vec())];
     if by_hardware {
-        attribute_into(&mut bit, BIT_IS_SET, &[]);
+        bit.push(DefaultNla::new(BIT_IS_SET, Vec::new()));
     }
-    attribute_into(&mut bits, BIT | NESTED, &bit);
-    attribute_into(&mut wanted, BITS | NESTED, &bits);
-    attribute_into(&mut body, HEADER | NESTED, &header);
-    attribute_into(&mut body, WANTED | NESTED, &wanted);
-    message(&mut order, ethtool, REQUEST | ACKNOWLEDGE, SET_FEATURES, 0, &body);
-    socket.send(&order, 0)?;
+    let attributes = [
+        nested(HEADER, &[DefaultNla::new(DEVICE, device.to_ne_bytes().to_vec())]),
+        nested(WANTED, &[nested(BITS, &[nested(BIT, &bit)])]),
+    ];
+    socket.send(&request(ethtool, NLM_F_ACK, &payload(SET_FEATURES, &attributes)), 0)?;
     // What has changed is told first.
-    while acknowledged(&receive(&socket)?)? == 0 {}
+    while count_acks(&receive(&socket)?)? == 0 {}
     Ok(())
 }
 
 fn family(socket: &Socket) -> io::Result<u16> {
-    let (mut name, mut query) = (Vec::new(), Vec::new());
-    attribute_into(&mut name, FAMILY_NAME, b"ethtool\0");
-    message(&mut query, CONTROL, REQUEST, GET_FAMILY, 0, &name);
-    socket.send(&query, 0)?;
-    let answer = receive(socket)?;
-    acknowledged(&answer)?;
-    let mut found = attributes(answer.get(HEADERS..).unwrap_or_default());
-    let id = found.find(|(kind, _)| *kind == FAMILY_ID).map(|(_, id)| id);
-    let id = id.and_then(|id| id.try_into().ok()).map(u16::from_ne_bytes);
+    let name = DefaultNla::new(FAMILY_NAME, b"ethtool\0".to_vec());
+    socket.send(&request(CONTROL, 0, &payload(GET_FAMILY, &[name])), 0)?;
+    let response = receive(socket)?;
+    count_acks(&response)?;
+    let id = NlasIterator::new(response.get(HEADERS..).unwrap_or_default())
+        .flatten()
+        .find(|attribute| attribute.kind() == FAMILY_ID)
+        .and_then(|attribute| parse_u16(attribute.value()).ok());
     id.ok_or_else(|| io::Error::other("this kernel knows no ethtool"))
 }
 
-fn receive(socket: &Socket) -> io::Result<Vec<u8>> {
-    let mut answer = Vec::with_capacity(ANSWER);
-    socket.recv(&mut answer, 0)?;
-    Ok(answer)
+/// Encodes `struct genlmsghdr` followed by `attributes`.
+fn payload(command: u8, attributes: &[DefaultNla]) -> Vec<u8> {
+    [vec![command, 0, 0, 0], encode(&attributes)].concat()
 }

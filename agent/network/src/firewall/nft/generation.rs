@@ -3,26 +3,30 @@
 
 use std::io;
 
-use netlink_sys::Socket;
+use netlink_packet_core::{NlasIterator, Parseable};
+use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage, NfTablesMessage};
 
-use super::set_elements::{NFTABLES, REQUEST, connect, message};
+use crate::kernel::netlink::{count_acks, frames, netfilter_request, netfilter_socket, receive};
 
-const GET: u16 = NFTABLES << 8 | 16;
-const ANSWER: usize = 1 << 10;
-/// After the netlink header and netfilter's own: the first attribute's length and kind.
-const VALUE: std::ops::Range<usize> = 24..28;
+/// Size of `struct nfgenmsg` in bytes.
+const NETFILTER_HEADER_LEN: usize = 4;
 
 /// The number as it is now.
 ///
 /// # Errors
 /// The kernel does not tell.
 pub(crate) fn generation() -> io::Result<u32> {
-    let socket: Socket = connect()?;
-    let mut query = Vec::new();
-    message(&mut query, GET, REQUEST, 0, 0, &[]);
-    socket.send(&query, 0)?;
-    let mut answer = Vec::with_capacity(ANSWER);
-    socket.recv(&mut answer, 0)?;
-    let value = answer.get(VALUE).and_then(|value| value.try_into().ok());
-    value.map(u32::from_be_bytes).ok_or_else(|| io::Error::other("the answer is too short"))
+    let socket = netfilter_socket()?;
+    let message = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });
+    socket.send(&netfilter_request(0, 0, 0, message), 0)?;
+    let response = receive(&socket)?;
+    count_acks(&response)?;
+    // Parse the attributes separately: the thread name among them need not be valid UTF-8.
+    let payload = frames(&response).find_map(|frame| frame.payload().get(NETFILTER_HEADER_LEN..));
+    NlasIterator::new(payload.unwrap_or_default())
+        .find_map(|attribute| match GenAttribute::parse(&attribute.ok()?) {
+            Ok(GenAttribute::Id(id)) => Some(id),
+            _ => None,
+        })
+        .ok_or_else(|| io::Error::other("the kernel did not report the nftables generation ID"))
 }
