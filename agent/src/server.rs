@@ -4,7 +4,6 @@ mod connection;
 mod detached_call;
 mod handshake;
 mod idle_timeout;
-pub(crate) mod preauth_limit;
 pub(crate) mod registry;
 
 use std::convert::Infallible;

@@ -18,14 +18,12 @@ mod linearizable_read;
 mod logs;
 mod manager;
 mod membership;
-pub mod messages;
 mod peers;
 pub mod raft;
 mod random;
 mod throttle;
 mod transaction;
 mod transport;
-pub mod turns;
 
 pub use api::NodeInfo;
 pub use bootstrap::{Founder, Founding};

@@ -5,7 +5,6 @@
 
 pub mod api;
 pub mod net;
-pub mod password;
 pub mod spec;
 pub mod text;
 pub mod units;

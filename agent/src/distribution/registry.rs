@@ -29,8 +29,8 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use shoal_image::Shelf;
 use shoal_manager::ca::Credentials;
-use shoal_manager::turns::Turns;
 use shoal_proto::NodeId;
+use shoal_rpc::limit::concurrency::Turns;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 

@@ -17,6 +17,7 @@ use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_manager::ca::{NodeCertificate, peer_identity};
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
+use shoal_rpc::limit::preauth::{Places, host};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -24,8 +25,6 @@ use tokio::time::{Sleep, Timeout};
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
-
-use super::preauth_limit::{Places, host};
 
 /// Connections of hosts that have shown no certificate: they are here to get one, which takes seconds.
 const STRANGERS: usize = 128;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_manager::ca::{Credentials, NodeCertificate};
+use shoal_rpc::limit::preauth::Places;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -13,7 +14,6 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::connection::{Connection, Strangers, Workers};
-use super::preauth_limit::Places;
 
 /// Connections that have come and are not served yet.
 const BACKLOG: usize = 64;

@@ -16,6 +16,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use shoal_rpc::limit::preauth::host;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_rustls::TlsAcceptor;
@@ -24,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 use super::idle_timeout::Live;
 use crate::cluster::role::Role;
 use crate::distribution::registry::{Caller, Registry};
-use crate::server::preauth_limit::host;
 
 /// Connections at once.
 const MOST: usize = 1024;

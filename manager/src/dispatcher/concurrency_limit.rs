@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use shoal_proto::NodeId;
+use shoal_rpc::limit::concurrency::{Turns, holding};
+use shoal_rpc::limit::decode::{self, Pace, Parts};
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
 
-use crate::messages::{self, Pace, Parts};
 use crate::throttle::Throttle;
-use crate::turns::{Turns, holding};
 
 /// Further ones wait, unread.
 const AT_ONCE: usize = 16;
@@ -37,7 +37,7 @@ fn parts_of(path: &str) -> Parts {
         Some("PublishLogs") => (1000, 1),
         _ => (2000, 6),
     };
-    Parts { longest: messages::LONGEST, most, depth }
+    Parts { longest: decode::LONGEST, most, depth }
 }
 
 /// A service whose requests have their node's id among their extensions.
@@ -90,9 +90,9 @@ where
         let parts = parts_of(&caller.1);
         let is_of_logs = caller.1.ends_with(LOGS.0);
         let pace = self.pace(caller.0, is_of_logs);
-        let room = self.bytes.of(caller.clone(), messages::ROOM);
+        let room = self.bytes.of(caller.clone(), decode::ROOM);
         let turns = self.calls.of(caller, if is_of_logs { LOGS.1 } else { AT_ONCE });
-        let request = request.map(|body| messages::checked(body, parts, room, pace));
+        let request = request.map(|body| decode::checked(body, parts, room, pace));
         let mut inner = self.inner.clone();
         Box::pin(async move {
             let turn = turns.acquire_owned().await;

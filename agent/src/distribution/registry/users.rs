@@ -15,7 +15,8 @@ use ring::hmac;
 use ring::rand::SystemRandom;
 use shoal_core::store::Store;
 use shoal_proto::v1::PayloadKind;
-use shoal_proto::{NodeId, PayloadId, password};
+use shoal_proto::{NodeId, PayloadId};
+use shoal_rpc::password;
 use tokio::sync::Semaphore;
 
 use super::error::Refusal;

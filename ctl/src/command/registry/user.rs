@@ -6,11 +6,11 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use shoal_proto::password;
 use shoal_proto::v1::{
     CreatePayloadRequest, ListPayloadsRequest, PayloadKind, PayloadSpec, PayloadSummary,
     RemovePayloadRequest, UpdatePayloadRequest,
 };
+use shoal_rpc::password;
 use tonic::Code;
 
 use crate::client::Client;

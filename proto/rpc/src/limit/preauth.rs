@@ -5,22 +5,24 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
 /// Holders by their hosts, the oldest first.
-pub(super) struct Places<T> {
+pub struct Places<T> {
     most: usize,
     taken: VecDeque<(IpAddr, T)>,
 }
 
 impl<T> Places<T> {
-    pub(super) fn new(most: usize) -> Self {
+    /// Creates an empty set with the given capacity.
+    pub fn new(most: usize) -> Self {
         Self { most, taken: VecDeque::new() }
     }
 
-    pub(super) fn forget(&mut self, is_over: impl Fn(&T) -> bool) {
+    /// Frees the slots of the holders that match the predicate.
+    pub fn forget(&mut self, is_over: impl Fn(&T) -> bool) {
         self.taken.retain(|(_, holder)| !is_over(holder));
     }
 
     /// Gives one more a place; returns who loses his by that.
-    pub(super) fn add(&mut self, address: IpAddr, holder: T) -> Option<T> {
+    pub fn add(&mut self, address: IpAddr, holder: T) -> Option<T> {
         self.taken.push_back((host(address), holder));
         if self.taken.len() <= self.most {
             return None;
@@ -34,7 +36,7 @@ impl<T> Places<T> {
 }
 
 /// A host has all addresses of a /64 of IPv6 to itself, if it wants (RFC 4862, section 5.5), and any login all of the loopback.
-pub(crate) fn host(address: IpAddr) -> IpAddr {
+pub fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         address if address.is_loopback() => Ipv6Addr::LOCALHOST.into(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

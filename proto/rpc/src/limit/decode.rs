@@ -15,24 +15,26 @@ use tonic::{Code, Status};
 /// Whether it is compressed, and its length (gRPC over HTTP2, "Length-Prefixed-Message").
 const PREFIX: usize = 5;
 /// Bytes of one message, as tonic has it.
-pub(crate) const LONGEST: u32 = 4 << 20;
+pub const LONGEST: u32 = 4 << 20;
 /// Bytes of all.
-pub(crate) const ROOM: usize = 16 * LONGEST as usize;
+pub const ROOM: usize = 16 * LONGEST as usize;
 
 /// How many parts a message may have: texts, bytes and messages, down to a depth.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Parts {
+pub struct Parts {
     /// Bytes of all of them, [`ROOM`] at the most.
-    pub(crate) longest: u32,
-    pub(crate) most: usize,
-    pub(crate) depth: usize,
+    pub longest: u32,
+    /// Maximum number of length-delimited fields.
+    pub most: usize,
+    /// Nesting depth down to which fields are counted.
+    pub depth: usize,
 }
 
 /// How long a message of so many bytes has to wait.
-pub(crate) type Pace = Box<dyn Fn(u32) -> Duration + Send>;
+pub type Pace = Box<dyn Fn(u32) -> Duration + Send>;
 
 /// The same body, in whole messages. Each takes of `room` until the next is asked for.
-pub(crate) fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Body {
+pub fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Body {
     let messages = async_stream::try_stream! {
         let (mut pieces, mut buffer) = (BodyStream::new(body), BytesMut::new());
         let mut taken = None;
