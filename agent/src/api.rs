@@ -4,12 +4,10 @@ mod auth;
 mod grpc;
 mod route;
 
-pub(crate) use auth::{Visitors, caller};
+pub(crate) use auth::local_user;
 pub(crate) use grpc::builds::BuildsApi;
 pub(crate) use grpc::containers::ContainersApi;
 pub(crate) use grpc::images::ImagesApi;
 pub(crate) use grpc::unlock::{Attempt, LockApi};
 pub(crate) use grpc::volumes::VolumesApi;
-pub(crate) use route::container_router::{Reach, way_to};
-pub(crate) use route::control::Control;
-pub(crate) use route::node_proxy::Elsewhere;
+pub(crate) use route::Router;

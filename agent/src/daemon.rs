@@ -14,15 +14,12 @@ use shoal_manager::NodeInfo;
 use shoal_manager::ca::Credentials;
 use shoal_manager::keys::UnlockKey;
 use shoal_network::{Engine, EngineConfig};
-use shoal_proto::v1::containers_server::ContainersServer;
 use shoal_runtime::{Runtime, RuntimeConfig};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{
-    Attempt, BuildsApi, ContainersApi, Control, ImagesApi, LockApi, Reach, Visitors, VolumesApi,
-};
+use crate::api::{Attempt, BuildsApi, ContainersApi, ImagesApi, LockApi, Router, VolumesApi};
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::{self, Found, Keeper, Membership, NodeFolder};
 use crate::cluster::role::{OwnRole, Setup};
@@ -83,35 +80,23 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         Singles::open(node.clone(), role.clone()).context("can't read the containers' records")?;
     let (attempts, mut attempted) = mpsc::channel(1);
     let (known, credentials) = watch::channel(None);
-    let containers = ContainersServer::new(ContainersApi::new(singles.clone()));
+    let containers = ContainersApi::new(singles.clone());
     let commands = Commands::new(singles.clone());
     let builds = BuildsApi::new(node.clone(), commands.clone(), stop.clone());
     let (images, volumes) = (ImagesApi::new(singles.clone()), VolumesApi::new(singles.clone()));
-    let visitors = Visitors::new(
-        containers.clone(),
-        builds.clone(),
-        images.clone(),
-        volumes.clone(),
+    let registry = Registry::new(node.clone(), role.clone(), managers.clone(), credentials.clone());
+    node.images.set_peers(image_p2p::Neighbours::new(&node.uplink, credentials.clone()));
+    let blobs = image_p2p::Giver::new(node.images.clone());
+    let lock = LockApi::new(role.clone(), attempts);
+    let apis = server::Apis { builds, images, containers, volumes, blobs, lock };
+    let handlers = apis.into_handlers().await?;
+    let router = Router::new(
+        handlers.clone(),
+        singles.clone(),
+        role.clone(),
         managers.clone(),
         credentials.clone(),
     );
-    let registry = Registry::new(node.clone(), role.clone(), managers.clone(), credentials.clone());
-    node.images.set_peers(image_p2p::Neighbours::new(&node.uplink, credentials.clone()));
-    let giver = image_p2p::Giver::new(node.images.clone(), credentials.clone());
-    let apis = server::Apis {
-        builds,
-        images,
-        containers: Reach::new(
-            containers,
-            singles.clone(),
-            role.clone(),
-            managers.clone(),
-            credentials.clone(),
-        ),
-        volumes,
-        control: Control::new(role.clone(), managers.clone(), node.name.clone()),
-        lock: LockApi::new(role.clone(), attempts),
-    };
 
     let mut tasks = Tasks::new(node.clone());
     if node.statuses.has_lost_assignments() {
@@ -129,9 +114,16 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let tasks = Arc::new(tokio::sync::Mutex::new(tasks));
     singles.resume().await;
     // Who has asked meanwhile has waited: what is made now would have been taken for an earlier agent's.
-    let people = server::people(socket, apis, stop.clone());
-    let nodes =
-        server::nodes(listener, role.clone(), visitors, registry, giver, credentials, stop.clone());
+    let people = server::people(socket, router, managers.clone(), node.name.clone(), stop.clone());
+    let nodes = server::nodes(
+        listener,
+        role.clone(),
+        handlers,
+        registry,
+        managers.clone(),
+        credentials,
+        stop.clone(),
+    );
     let (mut people, mut nodes) = (tokio::spawn(people), tokio::spawn(nodes));
     node.network.settled();
     systemd::tell_ready();

@@ -21,9 +21,12 @@ use http::{Request, Response};
 use shoal_manager::ca::Credentials;
 use shoal_proto::FILE_DESCRIPTOR_SET;
 use shoal_proto::v1::builds_server::BuildsServer;
+use shoal_proto::v1::containers_server::ContainersServer;
 use shoal_proto::v1::images_server::ImagesServer;
 use shoal_proto::v1::lock_server::LockServer;
 use shoal_proto::v1::volumes_server::VolumesServer;
+use shoal_rpc::auth::{PeerAuth, authorize};
+use shoal_rpc::method::{Method, Route};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio_stream::wrappers::UnixListenerStream;
@@ -34,13 +37,13 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
-use tower::layer::layer_fn;
 use tower::{Service, ServiceExt};
 
 pub(crate) use detached_call::{Caller, ToItsEnd, process_of};
 
 use self::connection::Strangers;
-use crate::api::{BuildsApi, Control, Elsewhere, ImagesApi, LockApi, Reach, Visitors, VolumesApi};
+use crate::api::{BuildsApi, ContainersApi, ImagesApi, LockApi, Router, VolumesApi, local_user};
+use crate::cluster::managers::Managers;
 use crate::cluster::role::{OwnRole, Role};
 use crate::config::Config;
 use crate::distribution::image_p2p::Giver;
@@ -109,44 +112,55 @@ fn group_id(name: &str) -> Option<u32> {
     })
 }
 
-/// What the node offers to people.
+/// The gRPC services that every node implements, whatever its role.
 pub(crate) struct Apis {
     pub(crate) builds: BuildsApi,
     pub(crate) images: ImagesApi,
-    pub(crate) containers: Reach,
+    pub(crate) containers: ContainersApi,
     pub(crate) volumes: VolumesApi,
-    pub(crate) control: Control,
+    pub(crate) blobs: Giver,
     pub(crate) lock: LockApi,
+}
+
+impl Apis {
+    /// Combines the services with gRPC health and reflection. The result performs no authorization.
+    pub(crate) async fn into_handlers(self) -> anyhow::Result<Routes> {
+        let reflection = tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+            .build_v1()?;
+        let (health, health_service) = tonic_health::server::health_reporter();
+        health.set_service_status("", tonic_health::ServingStatus::Serving).await;
+        Ok(Routes::new(ContainersServer::new(self.containers))
+            .add_service(ImagesServer::new(self.images))
+            .add_service(BuildsServer::new(self.builds))
+            .add_service(VolumesServer::new(self.volumes))
+            .add_service(LockServer::new(self.lock))
+            .add_service(self.blobs)
+            .add_service(health_service)
+            .add_service(reflection))
+    }
 }
 
 /// Serves people until told to stop, and what they have begun is done.
 pub(crate) async fn people(
     listener: UnixListener,
-    apis: Apis,
+    router: Router,
+    managers: Managers,
+    node_name: String,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
-        .build_v1()?;
-    let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_service_status("", tonic_health::ServingStatus::Serving).await;
     let calls = TaskTracker::new();
-    let (under_way, reach) = (calls.clone(), apis.containers.clone());
-    let layer = layer_fn(move |service: Routes| {
-        ToItsEnd::new(Elsewhere::new(service, reach.clone()), under_way.clone())
+    let mut router = ToItsEnd::new(router, calls.clone());
+    let service = tower::service_fn(move |mut request: Request<Body>| {
+        let principal = local_user(&request, &node_name);
+        match authorize(&mut request, principal, &managers) {
+            Ok(_) => router.call(request),
+            Err(status) => Box::pin(std::future::ready(Ok(status.into_http()))),
+        }
     });
     Server::builder()
         .max_frame_size(FRAME)
-        .layer(layer)
-        .add_service(apis.control)
-        .add_service(LockServer::new(apis.lock))
-        .add_service(ImagesServer::new(apis.images))
-        .add_service(BuildsServer::new(apis.builds))
-        .add_service(apis.containers)
-        .add_service(VolumesServer::new(apis.volumes))
-        .add_service(health_service)
-        .add_service(reflection)
-        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stop.cancelled())
+        .serve_with_incoming_shutdown(service, UnixListenerStream::new(listener), stop.cancelled())
         .await
         .context("the socket's server")?;
     calls.close();
@@ -159,9 +173,9 @@ pub(crate) async fn people(
 pub(crate) async fn nodes(
     listener: TcpListener,
     role: OwnRole,
-    visitors: Visitors,
+    handlers: Routes,
     registry: Registry,
-    giver: Giver,
+    managers: Managers,
     mut credentials: watch::Receiver<Option<Credentials>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -172,13 +186,10 @@ pub(crate) async fn nodes(
     };
     let Some(credentials) = known else { return Ok(()) };
     let strangers = Strangers::default();
-    let routes = axum::Router::new().fallback_service(AtNode {
-        role,
-        visitors,
-        registry,
-        giver,
-        strangers: strangers.clone(),
-    });
+    let handlers = ToItsEnd::new(handlers, TaskTracker::new());
+    let handlers = PeerAuth::new(handlers, &credentials.current().identity().cluster, managers);
+    let service = AtNode { role, handlers, registry, strangers: strangers.clone() };
+    let routes = axum::Router::new().fallback_service(service);
     Server::builder()
         .tcp_nodelay(true)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
@@ -204,9 +215,8 @@ fn stranger<B>(request: &Request<B>) -> Option<SocketAddr> {
 #[derive(Clone)]
 struct AtNode {
     role: OwnRole,
-    visitors: Visitors,
+    handlers: PeerAuth<ToItsEnd<Routes>>,
     registry: Registry,
-    giver: Giver,
     strangers: Strangers,
 }
 
@@ -220,7 +230,8 @@ impl Service<Request<axum::body::Body>> for AtNode {
     }
 
     fn call(&mut self, request: Request<axum::body::Body>) -> Self::Future {
-        let Self { role, visitors, registry, giver, strangers } = self.clone();
+        let Self { role, handlers, registry, strangers } = self.clone();
+        let request = request.map(Body::new);
         Box::pin(async move {
             if stranger(&request).is_some_and(|from| !strangers.may_call(from)) {
                 return Ok(Status::resource_exhausted("too many calls").into_http());
@@ -229,21 +240,21 @@ impl Service<Request<axum::body::Body>> for AtNode {
             if request.headers().len() > HEADERS {
                 return Ok(Status::invalid_argument("too many headers").into_http());
             }
-            if Visitors::expect(request.uri().path()) {
-                return Ok(visitors.serve(request.map(Body::new)).await);
-            }
+            // The registry speaks the OCI distribution protocol, not gRPC, and has its own users.
             if Registry::expects(request.uri().path()) {
-                return Ok(registry.visit(request.map(Body::new)).await);
+                return Ok(registry.visit(request).await);
             }
-            if Giver::expects(request.uri().path()) {
-                return Ok(giver.serve(request.map(Body::new)).await);
-            }
-            let Role::Manager(running) = role.now().await else {
-                return Ok(Status::unavailable("this node is not a manager").into_http());
-            };
-            match running.routes.clone().oneshot(request.map(Body::new)).await {
-                Ok(answer) => Ok(answer),
-                Err(error) => Ok(Status::internal(error.to_string()).into_http()),
+            // Both services authorize the request before any handler runs. Neither routes it to
+            // another node: the sender has already chosen this one.
+            match Method::lookup(request.uri().path()).map(|method| method.route) {
+                Ok(Route::Local | Route::Node | Route::Container(_)) => {
+                    handlers.oneshot(request).await
+                }
+                Ok(Route::Manager | Route::Leader) => match role.now().await {
+                    Role::Manager(running) => running.routes.clone().oneshot(request).await,
+                    _ => Ok(Status::unavailable("this node is not a manager").into_http()),
+                },
+                Err(status) => Ok(status.into_http()),
             }
         })
     }

@@ -18,6 +18,7 @@ use shoal_proto::v1::{
     AgentMessage, Assignments, AssignmentsAck, Heartbeat, Hello, Inventory, NodeRole, PortProtocol,
     Standing, StatusUpdate, TakenPort, agent_message,
 };
+use shoal_rpc::dial::Dialer;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,9 +33,12 @@ use crate::engine::task::Tasks;
 
 /// A leader that is lost is noticed, and the next one found, well within the time that the next one
 /// gives its nodes.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
-const KEEP_ALIVE: Duration = Duration::from_millis(500);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
+const DIALER: Dialer = Dialer {
+    connect_timeout: Duration::from_millis(700),
+    ping_interval: Duration::from_millis(500),
+    ping_timeout: Duration::from_secs(1),
+    ping_while_idle: true,
+};
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_millis(700);
 /// The cluster does not have this node any more, and won't have it again.
@@ -139,13 +143,7 @@ async fn connect(
     credentials: &Credentials,
 ) -> anyhow::Result<(Channel, Endpoint)> {
     let address = managers.next().context("no manager is known")?;
-    let endpoint = Endpoint::from_shared(format!("https://{address}"))?
-        .tls_config(credentials.current().client_config())?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .tcp_nodelay(true);
+    let endpoint = DIALER.endpoint(&address, credentials.current().client_config())?;
     let session = endpoint.connect().await;
     let session = session.with_context(|| format!("can't reach the manager at {address}"))?;
     Ok((session, endpoint))

@@ -14,13 +14,12 @@ mod token;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use shoal_proto::NodeId;
+use shoal_rpc::identity::{NodeIdentity, node_name};
 
 use crate::file::FileError;
 
 pub use cluster::ClusterCa;
 pub use credentials::Credentials;
-pub use inspect::{NodeIdentity, peer_identity};
 pub use node::{NodeCertificate, NodeKey, manager_client};
 pub use shoal_proto::v1::RootCa;
 pub(crate) use token::is_same_secret;
@@ -103,15 +102,6 @@ pub enum CaError {
     /// A certificate that was asked for is not what was asked for.
     #[error("the manager's answer: {0}")]
     Answer(String),
-    /// A peer's certificate that is not one of this kind of cluster.
-    #[error("the peer's certificate {0}")]
-    Peer(String),
-}
-
-/// The DNS name that only this node's certificate has.
-#[must_use]
-pub fn node_name(node: NodeId) -> String {
-    format!("{node}.node.shoal.internal")
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ use shoal_proto::v1::{
     PlaceContainerResponse, PublishLogsRequest, PublishLogsResponse, Redirect,
     TellRemovedImagesRequest, TellRemovedImagesResponse, agent_message, manager_message,
 };
+use shoal_rpc::auth::calling_node;
 use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
@@ -151,7 +152,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<Streaming<AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let identity = self.shared.peers.identify(&request)?;
+        let identity = calling_node(&request)?;
         let mut inbound = request.into_inner();
         let first = tokio::time::timeout(HELLO, inbound.next()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("a session begins with Hello"))?;
@@ -187,7 +188,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<Streaming<PublishLogsRequest>>,
     ) -> Result<Response<PublishLogsResponse>, Status> {
-        let node = self.shared.peers.identify(&request)?.node;
+        let node = calling_node(&request)?.node;
         self.shared.calls.admit(node, QUESTION).await?;
         let mut inbound = request.into_inner();
         let mut subscription = None;
@@ -217,7 +218,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<PlaceContainerRequest>,
     ) -> Result<Response<PlaceContainerResponse>, Status> {
-        let node = self.shared.peers.identify(&request)?.node;
+        let node = calling_node(&request)?.node;
         if !self.shared.raft.is_leader() {
             return Err(Status::unavailable("this manager does not lead"));
         }
@@ -241,7 +242,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<FindBlobRequest>,
     ) -> Result<Response<FindBlobResponse>, Status> {
-        let node = self.shared.peers.identify(&request)?.node;
+        let node = calling_node(&request)?.node;
         self.shared.calls.admit(node, QUESTION).await?;
         self.sources_of(node, request.get_ref()).map(Response::new)
     }
@@ -250,7 +251,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<EndSearchRequest>,
     ) -> Result<Response<EndSearchResponse>, Status> {
-        let node = self.shared.peers.identify(&request)?.node;
+        let node = calling_node(&request)?.node;
         self.shared.calls.admit(node, QUESTION).await?;
         self.search_ended(node, request.get_ref())?;
         Ok(Response::new(EndSearchResponse {}))
@@ -260,7 +261,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<CheckImagesRequest>,
     ) -> Result<Response<CheckImagesResponse>, Status> {
-        let node = self.shared.peers.identify(&request)?.node;
+        let node = calling_node(&request)?.node;
         self.shared.calls.admit(node, SURVEY).await?;
         self.needed_images(node, request.get_ref()).map(Response::new)
     }
@@ -269,7 +270,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         &self,
         request: Request<TellRemovedImagesRequest>,
     ) -> Result<Response<TellRemovedImagesResponse>, Status> {
-        let node = self.shared.peers.identify(&request)?.node;
+        let node = calling_node(&request)?.node;
         self.tell_removed(node, request.get_ref()).await?;
         Ok(Response::new(TellRemovedImagesResponse {}))
     }

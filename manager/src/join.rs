@@ -16,11 +16,13 @@ use shoal_proto::v1::{
     IssueCertificateResponse, NodeRole, NodeSpec,
 };
 use shoal_proto::{NodeId, PROTOCOL};
+use shoal_rpc::auth::calling_node;
+use shoal_rpc::identity::NodeIdentity;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::bootstrap::{joined, secret};
-use crate::ca::{CLOCK_SKEW, ClusterCa, JoinToken, NodeIdentity, is_same_secret};
+use crate::ca::{CLOCK_SKEW, ClusterCa, JoinToken, is_same_secret};
 use crate::linearizable_read::{self, no_leader};
 use crate::peers::Peers;
 use crate::raft::Raft;
@@ -259,7 +261,7 @@ impl node_ca_server::NodeCa for NodeCa {
     ) -> Result<Response<IssueCertificateResponse>, Status> {
         let renews = request.get_ref().token.is_empty();
         let address = request.remote_addr().map(|address| address.ip());
-        let caller = self.caller(self.peers.identify(&request), address, renews).await?;
+        let caller = self.caller(calling_node(&request), address, renews).await?;
         let passed_on = request.metadata().contains_key(PASSED_ON);
         let request = request.into_inner();
         check_protocol(request.protocol)?;

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
-use shoal_proto::v1::control_server::SERVICE_NAME;
+use shoal_rpc::auth::Principal;
+use shoal_rpc::method::{Method, Route};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::server::NamedService;
 use tower::{Service, ServiceExt};
 
 use crate::caller_identity::SignedApi;
@@ -22,10 +22,6 @@ use crate::linearizable_read::{NOT_LEADER, PATIENCE, no_leader};
 use crate::peers::Peers;
 use crate::raft::{Leadership, Raft};
 
-/// How the names of requests begin that change nothing and need no leader.
-const READS: [&str; 4] = ["Get", "List", "Watch", "Backup"];
-/// What is named like these, and is a change when it makes the key or the token anew.
-const CHANGES: [&str; 2] = ["GetJoinToken", "GetUnlockKey"];
 /// Bytes of a request at the most: a stack comes with all of its secrets and configs, and is one entry
 /// of the log.
 pub(crate) const MAX_REQUEST: usize = 17 << 20;
@@ -45,13 +41,9 @@ impl ControlGate {
     }
 
     async fn serve(self, request: Request<Body>) -> Response<Body> {
-        let method = request.uri().path().rsplit('/').next().unwrap_or_default();
-        let is_read = READS.iter().any(|begin| method.starts_with(begin));
-        if is_read && !CHANGES.contains(&method) {
-            return self.here(request).await;
-        }
-        match self.by_leader(request).await {
-            Ok(answer) => answer,
+        match Method::lookup(request.uri().path()).map(|method| method.route) {
+            Ok(Route::Leader) => self.by_leader(request).await.unwrap_or_else(Status::into_http),
+            Ok(_) => self.here(request).await,
             Err(status) => status.into_http(),
         }
     }
@@ -64,7 +56,8 @@ impl ControlGate {
     }
 
     async fn by_leader(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        Principal::forward(&mut head);
         // Requests of this API are one message each: they can be sent again.
         let body = Limited::new(body, MAX_REQUEST).collect().await;
         let body =
@@ -75,6 +68,7 @@ impl ControlGate {
             *request.method_mut() = head.method.clone();
             *request.uri_mut() = uri;
             *request.headers_mut() = head.headers.clone();
+            *request.extensions_mut() = head.extensions.clone();
             *request.version_mut() = head.version;
             request
         };
@@ -146,10 +140,6 @@ impl ControlGate {
              done, and try again if not"
         )))
     }
-}
-
-impl NamedService for ControlGate {
-    const NAME: &'static str = SERVICE_NAME;
 }
 
 impl Service<Request<Body>> for ControlGate {

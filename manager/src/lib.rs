@@ -7,7 +7,7 @@ pub mod backup;
 mod bootstrap;
 pub mod ca;
 mod ca_rotation;
-pub mod caller_identity;
+mod caller_identity;
 mod dispatcher;
 pub mod file;
 mod join;

@@ -11,6 +11,7 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::dispatcher_server::DispatcherServer;
 use shoal_proto::v1::node_ca_server::NodeCaServer;
 use shoal_proto::v1::raft_server::RaftServer;
+use shoal_rpc::auth::{PeerAuth, calling_node};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
@@ -29,7 +30,7 @@ use crate::linearizable_read::not_leader;
 use crate::logs::LogBroker;
 use crate::peers::Peers;
 use crate::raft::{self, Begin, DataKey, Raft, RaftConfig, RaftError};
-use crate::transport::{self, RaftService, Sender, manager_identity};
+use crate::transport::{self, RaftService, Sender};
 
 /// What a manager is started with.
 pub struct ManagerConfig {
@@ -104,38 +105,32 @@ impl Manager {
         ControlGate::new(SignedApi(self.api.clone()), self.raft.clone(), self.peers.clone())
     }
 
-    /// What is served to nodes and to hosts that want to be nodes. Each service looks at the
-    /// caller's certificate itself.
+    /// Returns the manager's services for the node port. Requests are authorized against the store
+    /// before their bodies are read.
     #[must_use]
-    pub fn node_routes(&self) -> Routes {
-        let (raft, peers) = (self.raft.clone(), self.peers.clone());
+    pub fn node_routes(&self) -> PeerAuth<Routes> {
+        let raft = self.raft.clone();
         // Other managers pass people's requests on, to the leader alone, which knows all nodes.
-        let control = InterceptedService::new(SignedApi(self.api.clone()), move |request| {
-            manager_identity(&raft, &peers, &request)?;
-            match raft.is_leader() {
-                true => Ok(request),
-                false => Err(not_leader("this manager does not lead".to_owned())),
-            }
-        });
-        let raft = RaftService::new(self.raft.clone(), self.peers.clone());
-        // Before anything of a request is read: who shows no certificate, or one that counts no more, is to fill no memory.
-        let (member, peers) = (self.raft.clone(), self.peers.clone());
-        let dispatcher = Bounded::new(DispatcherServer::new(self.dispatcher.clone()));
-        let dispatcher =
-            InterceptedService::new(dispatcher, move |mut request: tonic::Request<()>| {
-                let node = peers.identify(&request)?.node;
-                let store = member.store();
-                if store.node(node).is_none() && join::is_removed(&store, node) {
-                    return Err(join::removed(node));
+        let control =
+            InterceptedService::new(SignedApi(self.api.clone()), move |request| {
+                match raft.is_leader() {
+                    true => Ok(request),
+                    false => Err(not_leader("this manager does not lead".to_owned())),
                 }
-                request.extensions_mut().insert(node);
-                Ok(request)
             });
+        let raft = RaftService::new(self.raft.clone(), self.peers.clone());
+        let dispatcher = Bounded::new(DispatcherServer::new(self.dispatcher.clone()));
+        let dispatcher = InterceptedService::new(dispatcher, |mut request: tonic::Request<()>| {
+            let node = calling_node(&request)?.node;
+            request.extensions_mut().insert(node);
+            Ok(request)
+        });
         let node_ca = NodeCaServer::new(self.node_ca.clone());
-        Routes::new(dispatcher)
+        let routes = Routes::new(dispatcher)
             .add_service(node_ca.max_decoding_message_size(join::MAX_REQUEST))
             .add_service(RaftServer::new(raft))
-            .add_service(control)
+            .add_service(control);
+        PeerAuth::new(routes, &self.peers.cluster_id(), self.raft.clone())
     }
 
     /// The store as far as it is known here.

@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use shoal_core::dispatch::status_validation;
 use shoal_proto::NodeId;
+use shoal_rpc::dial::{Dialer, root_cause};
 use tokio::sync::watch;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::transport::Channel;
 
-use crate::ca::{Credentials, NodeIdentity, peer_identity};
+use crate::ca::Credentials;
 use crate::raft::{Leadership, Raft};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection that does not answer for so long is given up.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+const DIALER: Dialer = Dialer {
+    connect_timeout: Duration::from_secs(1),
+    ping_interval: Duration::from_secs(1),
+    ping_timeout: Duration::from_secs(2),
+    ping_while_idle: true,
+};
 
 /// Managers whose own word of where they are is remembered; there are fewer, but for some that have gone.
 const MOST_CALLERS: usize = 64;
@@ -75,18 +77,9 @@ impl Peers {
         self.shared.raft.get()
     }
 
-    /// Whom a caller's certificate names: a node of this cluster, or one that was.
-    pub(crate) fn identify<T>(&self, request: &Request<T>) -> Result<NodeIdentity, Status> {
-        let certificates = request.peer_certs();
-        let own = certificates.as_ref().and_then(|certificates| certificates.first());
-        let own = own.ok_or_else(|| Status::unauthenticated("a node must show its certificate"))?;
-        let identity =
-            peer_identity(own).map_err(|error| Status::unauthenticated(error.to_string()))?;
-        // One root may be of several clusters when it is an operator's own.
-        if identity.cluster != self.shared.credentials.current().identity().cluster {
-            return Err(Status::permission_denied("that certificate is of another cluster"));
-        }
-        Ok(identity)
+    /// Returns the ID of this manager's cluster.
+    pub(crate) fn cluster_id(&self) -> String {
+        self.shared.credentials.current().identity().cluster.clone()
     }
 
     /// A manager of this one's group says that this one is none any more.
@@ -153,18 +146,10 @@ impl Peers {
     pub(crate) async fn connect_to(&self, address: &str) -> Result<Channel, PeerError> {
         let unreachable = |error: tonic::transport::Error| PeerError::Unreachable {
             address: address.to_owned(),
-            what: reason(&error),
+            what: root_cause(&error),
         };
-        let endpoint = Endpoint::from_shared(format!("https://{address}"))
-            .and_then(|endpoint| {
-                endpoint.tls_config(self.shared.credentials.current().client_config())
-            })
-            .map_err(unreachable)?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .tcp_nodelay(true);
+        let tls = self.shared.credentials.current().client_config();
+        let endpoint = DIALER.endpoint(address, tls).map_err(unreachable)?;
         endpoint.connect().await.map_err(unreachable)
     }
 
@@ -194,15 +179,6 @@ impl Peers {
     pub(crate) fn forget(&self, address: &str) {
         lock(&self.shared.channels).remove(address);
     }
-}
-
-/// The innermost reason: the outer ones say only that it was the transport.
-fn reason(error: &tonic::transport::Error) -> String {
-    let mut inner: &dyn std::error::Error = error;
-    while let Some(source) = inner.source() {
-        inner = source;
-    }
-    inner.to_string()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use shoal_proto::NodeId;
 use shoal_proto::v1::raft_server;
 use shoal_proto::v1::{NodeRole, RaftPart, StepResponse};
+use shoal_rpc::auth::{Members, calling_node};
+use shoal_rpc::identity::NodeIdentity;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::StreamExt;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::ca::NodeIdentity;
 use crate::join::{is_removed, missing, removed};
 use crate::peers::Peers;
 use crate::raft::{Outbox, Outgoing, Raft};
@@ -78,19 +79,22 @@ impl RaftService {
     }
 }
 
-/// Whom a caller's certificate names, when it is a manager's and the cluster has not taken the part
-/// away from it.
-pub(crate) fn manager_identity<T>(
-    raft: &Raft,
-    peers: &Peers,
-    request: &Request<T>,
-) -> Result<NodeIdentity, Status> {
-    let identity = peers.identify(request)?;
-    if identity.role != NodeRole::Manager {
-        return Err(Status::permission_denied("only managers are spoken to here"));
+/// Checks membership against this manager's replica of the store.
+impl Members for Raft {
+    fn check_node(&self, peer: &NodeIdentity) -> Result<(), Status> {
+        let store = self.store();
+        if store.node(peer.node).is_none() && is_removed(&store, peer.node) {
+            return Err(removed(peer.node));
+        }
+        Ok(())
     }
-    check_role(raft, identity.node)?;
-    Ok(identity)
+
+    fn check_manager(&self, peer: &NodeIdentity) -> Result<(), Status> {
+        if peer.role != NodeRole::Manager {
+            return Err(Status::permission_denied("only managers are spoken to here"));
+        }
+        check_role(self, peer.node)
+    }
 }
 
 /// On a refusal that says that the caller is a manager no more, as far as is known here.
@@ -134,7 +138,7 @@ impl raft_server::Raft for RaftService {
         &self,
         request: Request<Streaming<RaftPart>>,
     ) -> Result<Response<StepResponse>, Status> {
-        let identity = manager_identity(&self.raft, &self.peers, &request)?;
+        let identity = calling_node(&request)?;
         let mut parts = request.into_inner();
         let mut large = Vec::new();
         let mut held: Option<OwnedSemaphorePermit> = None;

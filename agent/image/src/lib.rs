@@ -63,7 +63,7 @@ pub use oci::image::{HealthCheck, Image, ImageSummary};
 pub use oci::manifest::{ManifestError, read_health_check};
 pub use oci::manifest_refs::Outline;
 pub use oci::reference::{Reference, ReferenceError};
-pub use peers::upload::{Given, Turn};
+pub use peers::upload::Given;
 pub use peers::{KnownAs, Part, Peer, PeerError, Peers, Removal, Wanted};
 pub use progress::{LayerProgress, LayerState, PullEvent};
 pub use registry::{

@@ -53,7 +53,6 @@ use crate::oci::digest::Digest;
 use crate::oci::image::{Image, ImageSummary};
 use crate::oci::manifest;
 use crate::oci::reference::Reference;
-use crate::peers::upload::Turns;
 use crate::peers::{Peers, Removal, Shunned};
 use crate::progress::{Board, Counter};
 use crate::registry::{Logins, Registries, RegistryConfig};
@@ -100,7 +99,6 @@ pub(crate) struct Inner {
     /// Once they are known.
     pub(crate) peers: OnceLock<Arc<dyn Peers>>,
     pub(crate) shunned: Shunned,
-    pub(crate) turns: Turns,
 }
 
 impl ImageStore {
@@ -144,7 +142,6 @@ impl ImageStore {
                 twins: Twins::default(),
                 peers: OnceLock::new(),
                 shunned: Shunned::default(),
-                turns: Turns::default(),
             };
             inner.collect();
             let inner = Arc::new(inner);

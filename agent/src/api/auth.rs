@@ -1,98 +1,43 @@
-//! Managers that reach into this node for people at other nodes: its containers, images, volumes and builds.
+//! The agent's inputs to [`shoal_rpc::auth`]: local users, and its view of the cluster's nodes.
 
-use http::{Request, Response};
-use shoal_manager::ca::{Credentials, peer_identity};
-use shoal_proto::NodeId;
-use shoal_proto::v1::builds_server::{self, BuildsServer};
-use shoal_proto::v1::containers_server::{self, ContainersServer};
-use shoal_proto::v1::images_server::{self, ImagesServer};
-use shoal_proto::v1::volumes_server::{self, VolumesServer};
-use tokio::sync::watch;
-use tokio_util::task::TaskTracker;
+use http::Request;
+use shoal_proto::v1::Author;
+use shoal_rpc::auth::{Members, Principal};
+use shoal_rpc::identity::NodeIdentity;
 use tonic::Status;
-use tonic::body::Body;
-use tonic::service::Routes;
-use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
-use tower::ServiceExt;
+use tonic::transport::server::UdsConnectInfo;
 
-use super::{BuildsApi, ContainersApi, ImagesApi, VolumesApi};
 use crate::cluster::managers::Managers;
-use crate::server::ToItsEnd;
+use crate::host::user;
 
-/// Clones share it.
-#[derive(Clone)]
-pub(crate) struct Visitors {
-    own: Routes,
-    managers: Managers,
-    credentials: watch::Receiver<Option<Credentials>>,
+/// Identifies the client of the Unix socket by its peer credentials. The socket's file mode has
+/// already restricted who can connect.
+pub(crate) fn local_user<B>(request: &Request<B>, node_name: &str) -> Principal {
+    let peer = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred);
+    let user = peer.map(|peer| user::of_process(peer.uid(), peer.pid()));
+    Principal::User(Author { user: user.unwrap_or_default(), node: node_name.to_owned() })
 }
 
-impl Visitors {
-    pub(crate) fn new(
-        containers: ContainersServer<ContainersApi>,
-        builds: BuildsApi,
-        images: ImagesApi,
-        volumes: VolumesApi,
-        managers: Managers,
-        credentials: watch::Receiver<Option<Credentials>>,
-    ) -> Self {
-        let own = Routes::new(containers)
-            .add_service(BuildsServer::new(builds))
-            .add_service(ImagesServer::new(images))
-            .add_service(VolumesServer::new(volumes));
-        Self { own, managers, credentials }
-    }
-
-    /// Whether a request is about what a node has.
-    pub(crate) fn expect(path: &str) -> bool {
-        let service = path.strip_prefix('/').and_then(|path| path.split('/').next());
-        let own = [
-            builds_server::SERVICE_NAME,
-            containers_server::SERVICE_NAME,
-            images_server::SERVICE_NAME,
-            volumes_server::SERVICE_NAME,
-        ];
-        service.is_some_and(|service| own.contains(&service))
-    }
-
-    pub(crate) async fn serve(self, request: Request<Body>) -> Response<Body> {
-        if let Err(status) = self.check(&request) {
-            return status.into_http();
-        }
-        match ToItsEnd::new(self.own, TaskTracker::new()).oneshot(request).await {
-            Ok(answer) => answer,
-            Err(never) => match never {},
+/// Checks membership against the leader's latest report, because a worker has no store. Every peer
+/// is rejected until the first report arrives.
+impl Members for Managers {
+    fn check_node(&self, peer: &NodeIdentity) -> Result<(), Status> {
+        let id = peer.node.to_string();
+        match self.standing().borrow().as_ref() {
+            None => Err(Status::unavailable("this node has not reached a manager yet")),
+            Some(report) if report.removed_ids.contains(&id) => {
+                Err(Status::permission_denied(format!("node {id} was removed from the cluster")))
+            }
+            Some(_) => Ok(()),
         }
     }
 
-    /// The caller is a manager by what the managers have last said.
-    fn check(&self, request: &Request<Body>) -> Result<(), Status> {
-        let caller = caller(request, &self.credentials)?;
-        let standing = self.managers.standing().borrow().clone().unwrap_or_default();
-        match standing.manager_ids.contains(&caller.to_string()) {
-            true => Ok(()),
-            false => {
-                Err(Status::permission_denied("only managers reach into what other nodes have"))
+    fn check_manager(&self, peer: &NodeIdentity) -> Result<(), Status> {
+        match self.standing().borrow().as_ref() {
+            Some(report) if report.manager_ids.contains(&peer.node.to_string()) => Ok(()),
+            _ => {
+                Err(Status::permission_denied("only managers may access another node's resources"))
             }
         }
-    }
-}
-
-/// The node of this cluster that has sent a request, by its certificate. That the cluster's root signed it, TLS
-/// has checked.
-pub(crate) fn caller(
-    request: &Request<Body>,
-    credentials: &watch::Receiver<Option<Credentials>>,
-) -> Result<NodeId, Status> {
-    let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
-    let shown = connection.and_then(TlsConnectInfo::peer_certs);
-    let shown = shown.as_ref().and_then(|shown| shown.first());
-    let shown = shown.ok_or_else(|| Status::unauthenticated("a node must show its certificate"))?;
-    let caller =
-        peer_identity(shown).map_err(|error| Status::unauthenticated(error.to_string()))?;
-    let own = credentials.borrow().as_ref().map(|own| own.current().identity().clone());
-    match own.is_some_and(|own| own.cluster == caller.cluster) {
-        true => Ok(caller.node),
-        false => Err(Status::permission_denied("that certificate is of another cluster")),
     }
 }

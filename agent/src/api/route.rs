@@ -2,6 +2,101 @@
 //!
 //! May depend on the handlers in `grpc` and the layers below `api`, but not on `server`.
 
-pub(super) mod container_router;
-pub(super) mod control;
-pub(super) mod node_proxy;
+mod container_router;
+mod control;
+
+use std::convert::Infallible;
+use std::task::{Context, Poll};
+
+use futures_util::future::BoxFuture;
+use http::{Request, Response, Uri};
+use shoal_manager::ca::Credentials;
+use shoal_rpc::method::{Method, Route};
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tower::Service;
+
+use self::container_router::Reach;
+use self::control::Control;
+use crate::cluster::managers::Managers;
+use crate::cluster::role::OwnRole;
+use crate::engine::standalone::Singles;
+
+/// Suffix of an authority that addresses a node by its ID, as in `http://ID.node`.
+const NODE_SUFFIX: &str = ".node";
+
+/// Sends a user's request, which must already be authorized, where the method table says.
+#[derive(Clone)]
+pub(crate) struct Router {
+    nodes: Reach,
+    control: Control,
+}
+
+impl Router {
+    /// Creates a router that serves requests for this node with `handlers`.
+    pub(crate) fn new(
+        handlers: Routes,
+        containers: Singles,
+        role: OwnRole,
+        managers: Managers,
+        credentials: watch::Receiver<Option<Credentials>>,
+    ) -> Self {
+        let control = Control::new(role.clone(), managers.clone(), containers.node().name.clone());
+        Self { nodes: Reach::new(handlers, containers, role, managers, credentials), control }
+    }
+
+    async fn route(self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let method = Method::lookup(request.uri().path())?;
+        let node = target_node(request.uri(), method).filter(|node| !self.nodes.is_here(node));
+        if let Some(node) = node.map(str::to_owned) {
+            return self.nodes.to_node(&node, request).await;
+        }
+        match method.route {
+            Route::Local | Route::Node => Ok(self.nodes.here(request).await),
+            Route::Container(field) => self.nodes.serve(method.name, field, request).await,
+            Route::Manager | Route::Leader => Ok(self.control.serve(request).await),
+        }
+    }
+}
+
+/// Returns the ID of the node that `uri` addresses, if `method` can be sent to another node.
+fn target_node<'a>(uri: &'a Uri, method: &Method) -> Option<&'a str> {
+    let is_per_node = matches!(method.route, Route::Node | Route::Container(_));
+    uri.host()?.strip_suffix(NODE_SUFFIX).filter(|_| is_per_node)
+}
+
+impl Service<Request<Body>> for Router {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let router = self.clone();
+        Box::pin(async move { Ok(router.route(request).await.unwrap_or_else(Status::into_http)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_may_name_a_node() {
+        for (uri, node) in [
+            ("http://agent/shoal.v1.Images/ListImages", None),
+            ("http://abc.node/shoal.v1.Images/ListImages", Some("abc")),
+            ("http://abc.node/shoal.v1.Builds/ListBuildCache", Some("abc")),
+            ("http://abc.node/shoal.v1.Control/ListNodes", None),
+            ("/shoal.v1.Images/ListImages", None),
+        ] {
+            let uri: Uri = uri.parse().unwrap();
+            assert_eq!(target_node(&uri, Method::lookup(uri.path()).unwrap()), node, "{uri}");
+        }
+    }
+}

@@ -13,6 +13,7 @@ use shoal_manager::raft::{Begin, DataKey};
 use shoal_manager::{ControlGate, Manager, ManagerConfig, NodeInfo};
 use shoal_proto::v1::Payload;
 use shoal_proto::{NodeId, PayloadId};
+use shoal_rpc::auth::PeerAuth;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
@@ -53,7 +54,7 @@ pub(crate) struct Running {
     raft_id: NonZeroU64,
     key: DataKey,
     pub(crate) control: ControlGate,
-    pub(crate) routes: Routes,
+    pub(crate) routes: PeerAuth<Routes>,
     upkeep: JoinHandle<()>,
 }
 

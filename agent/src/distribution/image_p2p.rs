@@ -1,8 +1,8 @@
-//! Images between nodes: what this one tells the managers that it has, whom it asks for what it needs, and what it gives
-//! to others.
+//! Peer-to-peer image distribution: reports this node's images to the managers, fetches blobs from
+//! other nodes and serves blobs to them.
 //!
-//! Whoever has a certificate of the cluster gets a blob whose digest he names. Digests can't be guessed: a node knows those of
-//! its own tasks.
+//! Any node that has not been removed may read a blob whose digest it knows. Digests cannot be
+//! guessed; a node learns those of its own tasks' images.
 
 mod client;
 mod report;

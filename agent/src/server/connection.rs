@@ -14,9 +14,10 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use rustls::pki_types::CertificateDer;
 use shoal_core::dispatch::rate_limit::Limiter;
-use shoal_manager::ca::{NodeCertificate, peer_identity};
+use shoal_manager::ca::NodeCertificate;
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
+use shoal_rpc::identity::NodeIdentity;
 use shoal_rpc::limit::preauth::{Places, host};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -162,7 +163,7 @@ impl Connection {
         own: watch::Receiver<NodeCertificate>,
     ) -> Option<Self> {
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let (stranger, worker) = match shown.and_then(|shown| peer_identity(shown).ok()) {
+        let (stranger, worker) = match shown.and_then(|shown| NodeIdentity::from_der(shown).ok()) {
             None => (Some(strangers.admit(from)?), None),
             Some(known) if known.role == NodeRole::Manager => (None, None),
             Some(known) => (None, Some(workers.admit(known.node)?)),

@@ -8,16 +8,13 @@ use std::task::{Context, Poll};
 
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
+use shoal_rpc::method::Method;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::UdsConnectInfo;
 use tower::Service;
-
-/// They do nothing but wait or look, and for long: they end with their clients.
-const FOR_THE_ANSWER_ALONE: [&str; 2] =
-    ["/shoal.v1.Containers/WaitContainer", "/shoal.v1.Images/VerifyImages"];
 
 /// Who waits for an answer.
 #[derive(Debug, Clone, Default)]
@@ -76,7 +73,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if FOR_THE_ANSWER_ALONE.contains(&request.uri().path()) {
+        if Method::lookup(request.uri().path()).is_ok_and(|method| !method.outlives_client) {
             return Box::pin(self.service.call(request));
         }
         let caller = Caller::default();

@@ -1,10 +1,9 @@
 //! Ways to the registry: a port for people's programs, over TLS, and a socket for this node's own agent.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
@@ -16,7 +15,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use shoal_rpc::accept::{TlsSource, incoming};
 use shoal_rpc::limit::preauth::host;
+use shoal_rpc::limit::quota::Quota;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_rustls::TlsAcceptor;
@@ -108,47 +109,45 @@ pub(crate) async fn serve_port(
     listener: TcpListener,
     stop: CancellationToken,
 ) {
-    let places = Arc::new(Places::default());
-    let mut acceptor: Option<(TlsAcceptor, Instant)> = None;
-    let mut told = String::new();
-    loop {
-        let connection = tokio::select! {
-            connection = listener.accept() => connection,
-            () = stop.cancelled() => return,
-        };
-        if acceptor.as_ref().is_none_or(|(_, made)| made.elapsed() > RENEWAL) {
-            match port.acceptor(&registry).await {
-                Ok(new) => acceptor = Some((new, Instant::now())),
+    let connections = Quota::new(MOST, MOST_EACH);
+    let tls =
+        RegistryTls { registry: registry.clone(), port, cached: None, last_error: String::new() };
+    let mut established = incoming(listener, tls, HANDSHAKE);
+    while let Some(Some((stream, peer))) = stop.run_until_cancelled(established.recv()).await {
+        let peer = peer.ip().to_canonical();
+        let Some(permit) = connections.try_acquire(host(peer)) else { continue };
+        let registry = registry.clone();
+        tokio::spawn(async move {
+            talk(registry, stream, Caller::Stranger(peer, None)).await;
+            drop(permit);
+        });
+    }
+}
+
+/// The registry port's TLS configuration. If a renewal fails, the previous certificate stays in use.
+struct RegistryTls {
+    registry: Registry,
+    port: Port,
+    cached: Option<(TlsAcceptor, Instant)>,
+    /// Prevents logging the same error for every connection.
+    last_error: String,
+}
+
+impl TlsSource for RegistryTls {
+    async fn current(&mut self) -> Option<TlsAcceptor> {
+        if self.cached.as_ref().is_none_or(|(_, created)| created.elapsed() > RENEWAL) {
+            match self.port.acceptor(&self.registry).await {
+                Ok(acceptor) => self.cached = Some((acceptor, Instant::now())),
                 Err(error) => {
                     let error = format!("{error:#}");
-                    // Once, and not with each connection.
-                    if told != error {
+                    if self.last_error != error {
                         tracing::error!(error, "the registry has no certificate to show");
-                        told = error;
+                        self.last_error = error;
                     }
                 }
             }
         }
-        let Some((acceptor, _)) = &acceptor else { continue };
-        match connection {
-            Ok((stream, from)) => {
-                let from = from.ip().to_canonical();
-                let Some(place) = places.take(host(from)) else { continue };
-                let (registry, acceptor) = (registry.clone(), acceptor.clone());
-                tokio::spawn(async move {
-                    let _place = place;
-                    let _ = stream.set_nodelay(true);
-                    let shaken = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
-                    if let Ok(Ok(stream)) = shaken {
-                        talk(registry, stream, Caller::Stranger(from, None)).await;
-                    }
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "a connection to the registry is not accepted");
-                tokio::time::sleep(AGAIN).await;
-            }
-        }
+        self.cached.as_ref().map(|(acceptor, _)| acceptor.clone())
     }
 }
 
@@ -188,54 +187,5 @@ async fn talk(
         // How a client ends its connection is its own affair.
         _ = connection => {}
         () = pulse.ends(SILENCE) => {}
-    }
-}
-
-/// Connections by the addresses that they come from: nobody is to have all of them.
-#[derive(Default)]
-struct Places(Mutex<BTreeMap<IpAddr, usize>>);
-
-struct Place {
-    places: Arc<Places>,
-    from: IpAddr,
-}
-
-impl Places {
-    fn take(self: &Arc<Self>, from: IpAddr) -> Option<Place> {
-        let mut taken = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = taken.get(&from).copied().unwrap_or(0);
-        if taken.values().sum::<usize>() >= MOST || own >= MOST_EACH {
-            return None;
-        }
-        taken.insert(from, own + 1);
-        Some(Place { places: Arc::clone(self), from })
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut taken = self.places.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(own) = taken.get_mut(&self.from) {
-            *own -= 1;
-            if *own == 0 {
-                taken.remove(&self.from);
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nobody_takes_all_places() {
-        let places = Arc::new(Places::default());
-        let [greedy, other] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
-        let held: Vec<_> = (0..MOST_EACH).map(|_| places.take(greedy).unwrap()).collect();
-        assert!(places.take(greedy).is_none() && places.take(other).is_some());
-        drop(held);
-        assert!(places.take(greedy).is_some());
-        assert_eq!(places.0.lock().unwrap().len(), 0);
     }
 }

@@ -4,51 +4,12 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::KeyPair;
-use shoal_proto::NodeId;
-use shoal_proto::v1::NodeRole;
+use shoal_rpc::identity::NodeIdentity;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::x509::AttributeTypeAndValue;
 
 use super::{CLOCK_SKEW, CaError, ROOT_NAME};
-
-/// Whom a node's certificate names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeIdentity {
-    /// The node.
-    pub node: NodeId,
-    /// Its role when the certificate was issued.
-    pub role: NodeRole,
-    /// The cluster's id.
-    pub cluster: String,
-}
-
-/// Reads whom a peer's certificate names. That the cluster's root signed it, TLS has checked.
-///
-/// # Errors
-/// A certificate without a node's id, role and cluster.
-pub fn peer_identity(der: &[u8]) -> Result<NodeIdentity, CaError> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(der)
-        .map_err(|error| CaError::Peer(format!("can't be read: {error}")))?;
-    identity(&certificate).map_err(CaError::Peer)
-}
-
-/// What the certificate's subject names, or what is wrong with it.
-fn identity(certificate: &X509Certificate<'_>) -> Result<NodeIdentity, String> {
-    let subject = certificate.subject();
-    let node = text(subject.iter_common_name().next(), "node")?;
-    let role = text(subject.iter_organizational_unit().next(), "role")?;
-    let role = match role.as_str() {
-        "manager" => NodeRole::Manager,
-        "worker" => NodeRole::Worker,
-        other => return Err(format!("names an unknown role {other:?}")),
-    };
-    Ok(NodeIdentity {
-        node: node.parse().map_err(|error| format!("names no node: {error}"))?,
-        role,
-        cluster: cluster(certificate)?,
-    })
-}
 
 fn cluster(certificate: &X509Certificate<'_>) -> Result<String, String> {
     text(certificate.subject().iter_organization().next(), "cluster")
@@ -109,7 +70,8 @@ pub(super) fn check_node(
         let validity = certificate.validity();
         let from = system_time(validity.not_before.timestamp());
         let until = system_time(validity.not_after.timestamp());
-        Ok((identity(certificate)?, Validity { from, until }))
+        let identity = NodeIdentity::from_certificate(certificate);
+        Ok((identity.map_err(|error| error.to_string())?, Validity { from, until }))
     })?;
     check_cluster(path, identity.cluster.clone(), cluster_id)?;
     Ok((identity, validity))

@@ -11,9 +11,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use shoal_rpc::identity::NodeIdentity;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-use super::inspect::{self, NodeIdentity};
+use super::inspect;
 use super::token::ca_digests;
 use super::{CLOCK_SKEW, CaError, MANAGER_NAME};
 use crate::file;

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use shoal_proto::NodeId;
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::{ClusterState, GetInfoRequest, NodeRole};
 use tokio::net::TcpListener;
@@ -278,7 +279,7 @@ fn a_certificate_names_its_node_in_subject_and_dns_names() {
     let scratch = Scratch::new();
     let issued = manager(&scratch.open().unwrap());
     let block = der(&issued.cert_pem);
-    assert_eq!(peer_identity(&block.contents).unwrap(), *issued.identity());
+    assert_eq!(NodeIdentity::from_der(&block.contents).unwrap(), *issued.identity());
     let certificate = block.parse_x509().unwrap();
     let names = certificate.subject_alternative_name().unwrap().unwrap();
     let names: Vec<&str> = names

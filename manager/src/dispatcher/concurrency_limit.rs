@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use shoal_proto::NodeId;
 use shoal_rpc::limit::concurrency::{Turns, holding};
 use shoal_rpc::limit::decode::{self, Pace, Parts};
+use shoal_rpc::method::Method;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
@@ -28,15 +29,8 @@ type Caller = (Option<NodeId>, String);
 
 /// What a message of the call at that path may have.
 fn parts_of(path: &str) -> Parts {
-    let (most, depth) = match path.rsplit('/').next() {
-        // The states of some thousand tasks, or the names of all volumes.
-        Some("Session") => (200_000, 6),
-        // Some thousand images.
-        Some("CheckImages" | "TellRemovedImages") => (30_000, 2),
-        // Lines may look like anything.
-        Some("PublishLogs") => (1000, 1),
-        _ => (2000, 6),
-    };
+    let limit = Method::lookup(path).ok().and_then(|method| method.field_limit);
+    let (most, depth) = limit.unwrap_or((2000, 6));
     Parts { longest: decode::LONGEST, most, depth }
 }
 

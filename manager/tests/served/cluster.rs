@@ -115,9 +115,9 @@ impl Cluster {
             let acceptor = acceptor.clone();
             async move { acceptor.accept(connection?).await }
         });
-        let server = Server::builder().add_routes(manager.node_routes());
+        let routes = manager.node_routes();
         let serving = tokio::spawn(async move {
-            server.serve_with_incoming(connections).await.unwrap();
+            Server::builder().serve_with_incoming(routes, connections).await.unwrap();
         });
         Self { manager, folder, certificate, key, root, address, serving }
     }

@@ -1,5 +1,15 @@
 //! The RPC layer shared by Shoal's clients and servers.
+//!
+//! Every request takes one path: a listener authenticates it ([`auth::Principal`]), the method
+//! table authorizes and routes it ([`method::Method`]), and a handler serves it.
+//!
+//! The only Shoal crate that this crate may depend on is `shoal-proto`.
 
+pub mod accept;
+pub mod auth;
 pub mod client;
+pub mod dial;
+pub mod identity;
 pub mod limit;
+pub mod method;
 pub mod password;

@@ -1,14 +1,11 @@
 //! Parts of blobs for other nodes, also of those that are still on their way here: in a crowd each gets them from those
 //! that began before.
 
-use std::collections::BTreeMap;
 use std::fs::File;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use shoal_proto::NodeId;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::ImageError;
@@ -23,50 +20,19 @@ const HOLD: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(10);
 /// Less is not sent on as long as more comes.
 const LEAST: u64 = 64 << 10;
-/// Parts that are read and sent at once ...
-const AT_ONCE: usize = 32;
-/// ... and of these for one node: who does not read what it has asked for holds up nobody else.
-const FOR_ONE: usize = 12;
 
 /// A part for another node.
-#[derive(Debug, Default)]
-pub struct Given {
+#[derive(Debug)]
+pub struct Given<P> {
     /// Without bytes: they have not come yet.
     pub part: Part,
     /// To be dropped when it has been sent.
-    pub turn: Option<Turn>,
+    pub turn: Option<P>,
 }
 
-/// A place among those who are sent something.
-#[derive(Debug)]
-pub struct Turn {
-    _own: OwnedSemaphorePermit,
-    _all: OwnedSemaphorePermit,
-}
-
-/// Who is sent something.
-#[derive(Debug)]
-pub(crate) struct Turns {
-    all: Arc<Semaphore>,
-    own: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
-}
-
-impl Default for Turns {
+impl<P> Default for Given<P> {
     fn default() -> Self {
-        Self { all: Arc::new(Semaphore::new(AT_ONCE)), own: Mutex::default() }
-    }
-}
-
-impl Turns {
-    async fn take(&self, node: NodeId) -> Option<Turn> {
-        let own = {
-            let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
-            own.retain(|_, turns| Arc::strong_count(turns) > 1);
-            Arc::clone(own.entry(node).or_insert_with(|| Arc::new(Semaphore::new(FOR_ONE))))
-        };
-        // None is ever closed.
-        let _own = own.acquire_owned().await.ok()?;
-        Some(Turn { _own, _all: Arc::clone(&self.all).acquire_owned().await.ok()? })
+        Self { part: Part::default(), turn: None }
     }
 }
 
@@ -79,19 +45,22 @@ impl ImageStore {
         layer.map_or(digest, |layer| layer.digest)
     }
 
-    /// A part of a blob that is here or on its way here, of up to 1 MiB, for another node. Waits a moment for what has
-    /// not come yet. Nothing when the blob is neither.
+    /// Reads up to 1 MiB of a stored or downloading blob for another node. Returns `None` if the
+    /// blob is neither.
+    ///
+    /// Waits briefly for the data to arrive and then for `permit`, with which the caller limits
+    /// concurrent reads. Returns an empty chunk if either takes too long.
     ///
     /// # Errors
     ///
-    /// When it can't be read.
-    pub async fn give_part(
+    /// Fails if the blob cannot be read.
+    pub async fn give_part<P>(
         &self,
-        node: NodeId,
         blob: &Digest,
         at: u64,
         length: u64,
-    ) -> Result<Option<Given>, ImageError> {
+        permit: impl Future<Output = P>,
+    ) -> Result<Option<Given<P>>, ImageError> {
         let length = length.min(PART);
         let deadline = Instant::now() + HOLD;
         let content = &self.inner.content;
@@ -119,7 +88,7 @@ impl ImageStore {
                 _ => sleep(LOOK).await,
             }
         };
-        let turn = timeout_at(deadline, self.inner.turns.take(node)).await.ok().flatten();
+        let turn = timeout_at(deadline, permit).await.ok();
         if turn.is_none() {
             return Ok(Some(Given::default()));
         }

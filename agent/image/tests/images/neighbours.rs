@@ -62,7 +62,7 @@ async fn a_layer_is_passed_on_in_the_form_that_a_node_has_it_in() {
         network.tell(&first, &[wanted.digest()]);
         let named = shoal_image::Digest::of(&wanted.layers[0].blob);
         let given =
-            first.store.give_part(first.id, &first.store.meant_blob(named, false), 0, 1).await;
+            first.store.give_part(&first.store.meant_blob(named, false), 0, 1, async {}).await;
         assert!(given.unwrap().is_none(), "who names a blob gets no other");
         drop(server);
         let second = network.node(2).await;

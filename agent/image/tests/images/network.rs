@@ -196,7 +196,7 @@ impl Peers for Link {
                 Faith::Good | Faith::Short | Faith::Wrong => {}
             }
             let blob = store.meant_blob(wanted.blob.clone(), wanted.any_form);
-            let given = store.give_part(self.own, &blob, at, length).await;
+            let given = store.give_part(&blob, at, length, async {}).await;
             let given = given.map_err(|error| PeerError::Failed(error.to_string()))?;
             let mut part = given.ok_or(PeerError::Missing)?.part;
             // Documents are checked at once: a layer is not before its end.

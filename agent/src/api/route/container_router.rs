@@ -5,9 +5,6 @@
 //! nothing is read here.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::BodyDataStream;
@@ -16,20 +13,20 @@ use http::{Request, Response};
 use prost::Message;
 use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::{Store, Task};
-use shoal_manager::ca::{Credentials, node_name};
-use shoal_proto::v1::containers_server::{ContainersServer, SERVICE_NAME};
+use shoal_manager::ca::Credentials;
+use shoal_proto::NodeId;
 use shoal_proto::v1::{ContainerStatsRequest, TaskState};
-use shoal_proto::{MAX_HEADERS, NodeId};
+use shoal_rpc::auth::Principal;
+use shoal_rpc::dial::{node_endpoint, root_cause};
 use shoal_rpc::limit::decode::checked_answer;
+use shoal_rpc::method::TargetField;
 use tokio::sync::watch;
 use tokio_stream::StreamExt;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::server::NamedService;
-use tonic::transport::{Channel, Endpoint};
+use tonic::service::Routes;
 use tower::{Service, ServiceExt};
 
-use crate::api::ContainersApi;
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{OwnRole, Role, Running};
 use crate::engine::standalone::{SingleError, Singles};
@@ -41,16 +38,13 @@ const PREFIX: usize = 5;
 const ONLY_HERE: &str = "shoal-only-here";
 /// The first message of a request: what is sent on comes after it.
 const MAX_FIRST: usize = 4 << 20;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node that dies ends what goes through it.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// A container that was restarted is waited for this long.
 const RESTART: Duration = Duration::from_secs(30);
 
 /// Clones share it.
 #[derive(Clone)]
 pub(crate) struct Reach {
-    own: ContainersServer<ContainersApi>,
+    own: Routes,
     singles: Singles,
     role: OwnRole,
     managers: Managers,
@@ -71,51 +65,36 @@ struct Begin {
     header: Option<Names>,
 }
 
-/// Where a request says which containers it is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
-    One,
-    Several,
-    Header,
+/// Returns the container names in the target field of `message`.
+fn target_names(field: TargetField, message: &[u8]) -> Result<Vec<String>, prost::DecodeError> {
+    Ok(match field {
+        TargetField::Single | TargetField::Repeated => Names::decode(message)?.names,
+        TargetField::Header => Begin::decode(message)?.header.unwrap_or_default().names,
+    })
 }
 
-impl Form {
-    /// None: it is about no container that is there.
-    fn of(method: &str) -> Option<Self> {
-        match method {
-            "CreateContainer" | "ListContainers" | "GetNodeNetwork" | "WatchNode"
-            | "TrustProjects" => None,
-            "AttachContainer" | "ExecContainer" | "CopyToContainer" => Some(Self::Header),
-            "ContainerStats" => Some(Self::Several),
-            _ => Some(Self::One),
+/// The same message about the containers with those ids. Of a field that is there twice the last counts
+/// (protobuf, "Last One Wins").
+fn with_targets(
+    field: TargetField,
+    message: &[u8],
+    ids: Vec<String>,
+) -> Result<Vec<u8>, prost::DecodeError> {
+    let more = match field {
+        TargetField::Single => Names { names: ids }.encode_to_vec(),
+        TargetField::Header => Begin { header: Some(Names { names: ids }) }.encode_to_vec(),
+        TargetField::Repeated => {
+            let request = ContainerStatsRequest::decode(message)?;
+            return Ok(ContainerStatsRequest { containers: ids, ..request }.encode_to_vec());
         }
-    }
-
-    fn names(self, message: &[u8]) -> Result<Vec<String>, prost::DecodeError> {
-        Ok(match self {
-            Self::One | Self::Several => Names::decode(message)?.names,
-            Self::Header => Begin::decode(message)?.header.unwrap_or_default().names,
-        })
-    }
-
-    /// The same message about the containers with those ids. Of a field that is there twice the last counts
-    /// (protobuf, "Last One Wins").
-    fn about(self, message: &[u8], ids: Vec<String>) -> Result<Vec<u8>, prost::DecodeError> {
-        let more = match self {
-            Self::One => Names { names: ids }.encode_to_vec(),
-            Self::Header => Begin { header: Some(Names { names: ids }) }.encode_to_vec(),
-            Self::Several => {
-                let request = ContainerStatsRequest::decode(message)?;
-                return Ok(ContainerStatsRequest { containers: ids, ..request }.encode_to_vec());
-            }
-        };
-        Ok([message, &more].concat())
-    }
+    };
+    Ok([message, &more].concat())
 }
 
 /// A service's container that is meant.
 struct Found {
     task: Task,
+    node_id: NodeId,
     /// Its node's name.
     node: String,
     /// Where that is; none when it is this one.
@@ -124,7 +103,7 @@ struct Found {
 
 impl Reach {
     pub(crate) fn new(
-        own: ContainersServer<ContainersApi>,
+        own: Routes,
         singles: Singles,
         role: OwnRole,
         managers: Managers,
@@ -133,20 +112,24 @@ impl Reach {
         Self { own, singles, role, managers, credentials }
     }
 
-    async fn here(&self, request: Request<Body>) -> Response<Body> {
+    pub(super) async fn here(&self, request: Request<Body>) -> Response<Body> {
         match self.own.clone().oneshot(request).await {
             Ok(answer) => answer,
             Err(never) => match never {},
         }
     }
 
-    async fn serve(self, request: Request<Body>) -> Result<Response<Body>, Status> {
-        let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
-        let Some(form) = Form::of(&method) else { return Ok(self.here(request).await) };
+    /// Routes a call of `method` to the node that runs the containers named in `field`.
+    pub(super) async fn serve(
+        self,
+        method: &str,
+        field: TargetField,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Status> {
         let (head, body) = request.into_parts();
         let mut rest = axum::body::Body::new(body).into_data_stream();
         let (message, more) = first(&mut rest).await?;
-        let names = form.names(&message);
+        let names = target_names(field, &message);
         let wrong = |error: prost::DecodeError| Status::invalid_argument(error.to_string());
         let mut names = names.map_err(wrong)?;
         let role = self.role.now().await;
@@ -159,7 +142,7 @@ impl Reach {
             // Who waits may ask for one that is gone.
             Role::Worker | Role::Locked | Role::Unknown => None,
         };
-        if let Some(Found { task, node, address: Some(_) }) = &found
+        if let Some(Found { task, node, address: Some(_), .. }) = &found
             && head.headers.contains_key(ONLY_HERE)
         {
             return Err(Status::failed_precondition(format!(
@@ -168,7 +151,7 @@ impl Reach {
             )));
         }
         let message = match &found {
-            Some(_) => form.about(&message, names).map_err(wrong)?,
+            Some(_) => with_targets(field, &message, names).map_err(wrong)?,
             None => message.to_vec(),
         };
         let begin = [Ok(prefixed(&message)), Ok(more)];
@@ -255,6 +238,7 @@ impl Reach {
         Ok(Some(Found {
             address: (node.id != self.singles.node().id).then(|| node.status.address.clone()),
             node: node.spec.name.clone(),
+            node_id: node.id,
             task: (**task).clone(),
         }))
     }
@@ -271,10 +255,10 @@ impl Reach {
                 "{}.{} is on node {node}, which can't be reached at {address}: {}",
                 task.service_name,
                 task.slot,
-                innermost(&error)
+                root_cause(&error)
             ))
         };
-        self.pass_on(address, task.node, request, unreachable).await
+        self.pass_on(address, found.node_id, request, unreachable).await
     }
 
     /// Whether a node's id is this one's.
@@ -298,21 +282,26 @@ impl Reach {
         let node = node.ok_or_else(|| Status::not_found(format!("no such node: {id}")))?;
         let (name, address) = (&node.spec.name, &node.status.address);
         let unreachable = |error: tonic::transport::Error| {
-            let why = innermost(&error);
+            let why = root_cause(&error);
             Status::unavailable(format!("node {name} can't be reached at {address}: {why}"))
         };
-        self.pass_on(address, Some(node.id), request, unreachable).await
+        self.pass_on(address, node.id, request, unreachable).await
     }
 
     async fn pass_on(
         &self,
         address: &str,
-        node: Option<NodeId>,
+        node: NodeId,
         request: Request<Body>,
         unreachable: impl Fn(tonic::transport::Error) -> Status,
     ) -> Result<Response<Body>, Status> {
-        let mut channel = self.connect(address, node).await.map_err(&unreachable)?;
+        let Some(credentials) = self.credentials.borrow().clone() else {
+            return Err(Status::unavailable("this node has no certificate yet"));
+        };
+        let endpoint = node_endpoint(address, node, credentials.current().client_config());
+        let mut channel = endpoint.map_err(&unreachable)?.connect().await.map_err(&unreachable)?;
         let (mut head, body) = request.into_parts();
+        Principal::forward(&mut head);
         // The path alone: the connection knows where to.
         let path = head.uri.path().to_owned();
         head.uri = path.parse().map_err(|_| Status::invalid_argument("the request has no path"))?;
@@ -320,35 +309,6 @@ impl Reach {
         let answer = channel.map_err(&unreachable)?.call(Request::from_parts(head, body)).await;
         Ok(answer.map_err(&unreachable)?.map(|body| checked_answer(&path, Body::new(body))))
     }
-
-    async fn connect(
-        &self,
-        address: &str,
-        node: Option<NodeId>,
-    ) -> Result<Channel, tonic::transport::Error> {
-        way_to(address, node, &self.credentials)?.connect().await
-    }
-}
-
-/// The way to another node, which has to show that it is that one.
-pub(crate) fn way_to(
-    address: &str,
-    node: Option<NodeId>,
-    credentials: &watch::Receiver<Option<Credentials>>,
-) -> Result<Endpoint, tonic::transport::Error> {
-    let credentials = credentials.borrow().clone();
-    let mut endpoint = Endpoint::from_shared(format!("https://{address}"))?;
-    if let Some((credentials, node)) = credentials.zip(node) {
-        let config = credentials.current().client_config();
-        // That very node, be it a manager or not.
-        endpoint = endpoint.tls_config(config.domain_name(node_name(node)))?;
-    }
-    Ok(endpoint
-        .http2_max_header_list_size(MAX_HEADERS)
-        .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE)
-        .tcp_nodelay(true))
 }
 
 /// Until the slot has a container again that runs, or that has come to nothing.
@@ -363,11 +323,6 @@ async fn until_back(manager: &Running, before: &Task) {
     let is_back = |store: &Store| store.service_tasks(before.service).any(|task| is_next(task));
     // Whoever looks sees what it waits for.
     let _ = tokio::time::timeout(RESTART, manager.until(is_back)).await;
-}
-
-/// The reason: what is around it says only that it was the transport.
-fn innermost(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), innermost)
 }
 
 fn prefixed(message: &[u8]) -> Bytes {
@@ -399,25 +354,6 @@ async fn first(body: &mut BodyDataStream) -> Result<(Bytes, Bytes), Status> {
     }
 }
 
-impl NamedService for Reach {
-    const NAME: &'static str = SERVICE_NAME;
-}
-
-impl Service<Request<Body>> for Reach {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let reach = self.clone();
-        Box::pin(async move { Ok(reach.serve(request).await.unwrap_or_else(Status::into_http)) })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use shoal_proto::v1::attach_request::Part;
@@ -430,16 +366,16 @@ mod tests {
         let kill =
             KillContainerRequest { container: "web".to_owned(), signal: "HUP".to_owned(), exec: 7 };
         let message = kill.encode_to_vec();
-        assert_eq!(Form::One.names(&message).unwrap(), ["web"]);
+        assert_eq!(target_names(TargetField::Single, &message).unwrap(), ["web"]);
         let id = || vec!["id".to_owned()];
-        let led = Form::One.about(&message, id()).unwrap();
+        let led = with_targets(TargetField::Single, &message, id()).unwrap();
         let led = KillContainerRequest::decode(&*led).unwrap();
         assert_eq!(led, KillContainerRequest { container: "id".to_owned(), ..kill });
 
         let header = AttachHeader { container: "web".to_owned(), stdin: true, start: true };
         let message = AttachRequest { part: Some(Part::Header(header.clone())) }.encode_to_vec();
-        assert_eq!(Form::Header.names(&message).unwrap(), ["web"]);
-        let led = Form::Header.about(&message, id()).unwrap();
+        assert_eq!(target_names(TargetField::Header, &message).unwrap(), ["web"]);
+        let led = with_targets(TargetField::Header, &message, id()).unwrap();
         let led = AttachRequest::decode(&*led).unwrap();
         let header = AttachHeader { container: "id".to_owned(), ..header };
         assert_eq!(led.part, Some(Part::Header(header)));
@@ -447,8 +383,8 @@ mod tests {
         let containers = vec!["a".to_owned(), "b".to_owned()];
         let stats = ContainerStatsRequest { containers: containers.clone(), stream: true };
         let message = stats.encode_to_vec();
-        assert_eq!(Form::Several.names(&message).unwrap(), containers);
-        let led = Form::Several.about(&message, id()).unwrap();
+        assert_eq!(target_names(TargetField::Repeated, &message).unwrap(), containers);
+        let led = with_targets(TargetField::Repeated, &message, id()).unwrap();
         let led = ContainerStatsRequest::decode(&*led).unwrap();
         assert_eq!(led, ContainerStatsRequest { containers: id(), stream: true });
     }

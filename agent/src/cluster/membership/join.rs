@@ -18,6 +18,7 @@ use shoal_proto::PROTOCOL;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::node_ca_client::NodeCaClient;
 use shoal_proto::v1::{GetRootRequest, IssueCertificateRequest, NodeRole};
+use shoal_rpc::dial::Dialer;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Uri};
@@ -154,14 +155,8 @@ fn words(status: tonic::Status) -> anyhow::Error {
     }
 }
 
-fn endpoint(scheme: &str, address: &str) -> anyhow::Result<Endpoint> {
-    let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
-        .with_context(|| format!("{address:?} is not of the form ADDR:PORT"))?;
-    Ok(endpoint.connect_timeout(PATIENCE).timeout(PATIENCE))
-}
-
 async fn connect(address: &str, tls: ClientTlsConfig) -> anyhow::Result<Channel> {
-    let endpoint = endpoint("https", address)?.tls_config(tls)?;
+    let endpoint = Dialer::with_timeout(PATIENCE).endpoint(address, tls)?.timeout(PATIENCE);
     endpoint.connect().await.context("no manager of the cluster answers there")
 }
 
@@ -183,7 +178,10 @@ async fn connect_to_anyone(address: &str) -> anyhow::Result<Channel> {
             Ok::<_, std::io::Error>(TokioIo::new(connector.connect(name, stream).await?))
         }
     });
-    endpoint("http", address)?
+    Endpoint::from_shared(format!("http://{address}"))
+        .with_context(|| format!("{address:?} is not of the form ADDR:PORT"))?
+        .connect_timeout(PATIENCE)
+        .timeout(PATIENCE)
         .connect_with_connector(dial)
         .await
         .context("nothing answers there; is it a manager's --advertise address and port?")

@@ -15,13 +15,13 @@ use shoal_proto::v1::{
     BlobSource, CheckImagesRequest, EndSearchRequest, FindBlobRequest, KnownImage, ReadBlobRequest,
     RemovedImage, TellRemovedImagesRequest,
 };
+use shoal_rpc::dial::node_endpoint;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::api::way_to;
 use crate::engine::node::Uplink;
 
 /// A pull waits for a session with the managers only for so long: there is the registry.
@@ -60,7 +60,10 @@ impl Neighbours {
         {
             return Ok(channel.clone());
         }
-        let way = way_to(&peer.address, Some(peer.node), &self.credentials);
+        let Some(credentials) = self.credentials.borrow().clone() else {
+            return Err(PeerError::Failed("this node has no certificate yet".to_owned()));
+        };
+        let way = node_endpoint(&peer.address, peer.node, credentials.current().client_config());
         let channel = way.map_err(|error| PeerError::Failed(error.to_string()))?.connect_lazy();
         if channels.len() >= MOST_CHANNELS {
             channels.pop_first();

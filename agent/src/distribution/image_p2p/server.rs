@@ -1,56 +1,64 @@
 //! Parts of this node's images for other nodes.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
-use shoal_image::{Given, ImageStore, Turn};
-use shoal_manager::ca::Credentials;
+use shoal_image::{Given, ImageStore};
 use shoal_proto::NodeId;
 use shoal_proto::v1::blobs_server::{Blobs, BlobsServer, SERVICE_NAME};
 use shoal_proto::v1::{ReadBlobRequest, ReadBlobResponse};
+use shoal_rpc::auth::calling_node;
 use shoal_rpc::limit::concurrency::holding;
-use tokio::sync::watch;
+use shoal_rpc::limit::quota::{Permit, Quota};
 use tonic::Status;
 use tonic::body::Body;
-use tower::ServiceExt;
-
-use crate::api::caller;
+use tonic::server::NamedService;
+use tower::{Service, ServiceExt};
 
 /// Bytes. It names a digest and a place; room for all that it says it has is set aside before it has come.
 const LONGEST_REQUEST: usize = 1 << 10;
+/// Maximum number of chunks that are read and sent concurrently.
+const MAX_UPLOADS: usize = 32;
+/// One node's share of [`MAX_UPLOADS`], so that a slow reader cannot block other nodes.
+const MAX_UPLOADS_PER_NODE: usize = 12;
 
 /// Clones share it.
 #[derive(Clone)]
 pub(crate) struct Giver {
     images: ImageStore,
-    credentials: watch::Receiver<Option<Credentials>>,
+    uploads: Quota<NodeId>,
 }
 
 impl Giver {
-    pub(crate) fn new(
-        images: ImageStore,
-        credentials: watch::Receiver<Option<Credentials>>,
-    ) -> Self {
-        Self { images, credentials }
+    pub(crate) fn new(images: ImageStore) -> Self {
+        Self { images, uploads: Quota::new(MAX_UPLOADS, MAX_UPLOADS_PER_NODE) }
+    }
+}
+
+impl NamedService for Giver {
+    const NAME: &'static str = SERVICE_NAME;
+}
+
+/// Serves `Blobs`, holding each upload's permit until the response has been sent.
+impl Service<Request<Body>> for Giver {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
     }
 
-    /// Whether a request is about blobs.
-    pub(crate) fn expects(path: &str) -> bool {
-        path.strip_prefix('/').and_then(|path| path.strip_prefix(SERVICE_NAME)).is_some()
-    }
-
-    pub(crate) async fn serve(self, mut request: Request<Body>) -> Response<Body> {
-        match caller(&request, &self.credentials) {
-            Ok(node) => request.extensions_mut().insert(node),
-            Err(status) => return status.into_http(),
-        };
-        let server = BlobsServer::new(self).max_decoding_message_size(LONGEST_REQUEST);
-        let mut answer = match server.oneshot(request).await {
-            Ok(answer) => answer,
-            Err(never) => match never {},
-        };
-        let turn = answer.extensions_mut().remove::<Arc<Turn>>();
-        answer.map(|body| holding(body, turn))
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let server = BlobsServer::new(self.clone()).max_decoding_message_size(LONGEST_REQUEST);
+        Box::pin(async move {
+            let Ok(mut response) = server.oneshot(request).await;
+            let permit = response.extensions_mut().remove::<Arc<Permit>>();
+            Ok(response.map(|body| holding(body, permit)))
+        })
     }
 }
 
@@ -60,14 +68,13 @@ impl Blobs for Giver {
         &self,
         request: tonic::Request<ReadBlobRequest>,
     ) -> Result<tonic::Response<ReadBlobResponse>, Status> {
-        let node = request.extensions().get::<NodeId>().copied();
-        let node = node.ok_or_else(|| Status::unauthenticated("a node must say who it is"))?;
+        let permit = self.uploads.acquire(calling_node(&request)?.node);
         let ReadBlobRequest { digest, offset, length, any_form } = request.into_inner();
         let digest = digest.parse().map_err(|error: shoal_image::DigestError| {
             Status::invalid_argument(error.to_string())
         })?;
         let digest = self.images.meant_blob(digest, any_form);
-        let given = self.images.give_part(node, &digest, offset, length).await;
+        let given = self.images.give_part(&digest, offset, length, permit).await;
         let given = given.map_err(|error| Status::internal(error.to_string()))?;
         let Some(Given { part, turn }) = given else {
             return Err(Status::not_found("this node does not have that blob"));

@@ -10,13 +10,13 @@ use http::header::{CONNECTION, EXPECT, HOST, RANGE, TRANSFER_ENCODING};
 use http::{HeaderName, HeaderValue, Method, Request, Response, Version};
 use shoal_core::store::Store;
 use shoal_image::Digest;
-use shoal_manager::ca::peer_identity;
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
+use shoal_rpc::dial::{Dialer, root_cause};
+use shoal_rpc::identity::NodeIdentity;
 use shoal_rpc::limit::concurrency::holding;
 use tonic::body::Body as NodeBody;
-use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tower::{Service as _, ServiceExt as _};
 
 use super::error::Refusal;
@@ -27,9 +27,10 @@ use crate::cluster::role::Role;
 const FROM: HeaderName = HeaderName::from_static("shoal-registry-from");
 /// Only what the node itself has is wanted.
 const HERE: HeaderName = HeaderName::from_static("shoal-registry-here");
-const CONNECT: Duration = Duration::from_secs(2);
-/// A node that dies ends what goes through it.
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
+const DIALER: Dialer = Dialer {
+    connect_timeout: Duration::from_secs(2),
+    ..Dialer::with_timeout(Duration::from_secs(5))
+};
 /// Requests of one worker that are answered at a time; further ones wait. Each answer holds a megabyte while it is not read.
 const WORKERS_EACH: usize = 128;
 
@@ -68,12 +69,8 @@ impl Registry {
 
     /// That the cluster's root has signed a certificate, TLS has checked.
     fn visitor(&self, request: &Request<NodeBody>) -> Option<(NodeId, Caller)> {
-        let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
-        let shown = peer_identity(connection.peer_certs()?.first()?).ok()?;
         let own = self.shared.credentials.borrow().as_ref()?.current().identity().clone();
-        if shown.cluster != own.cluster {
-            return None;
-        }
+        let shown = NodeIdentity::of_peer(request.extensions(), &own.cluster).ok()??;
         let caller = match request.headers().get(FROM) {
             None => Caller::Node(shown.node),
             Some(from) => Caller::Stranger(from.to_str().ok()?.parse().ok()?, Some(shown.node)),
@@ -170,7 +167,7 @@ impl Registry {
         };
         let answer = answer.map_err(|error| {
             self.channels().remove(address);
-            Refusal::Away(format!("{address}: {}", innermost(&error)))
+            Refusal::Away(format!("{address}: {}", root_cause(&error)))
         })?;
         let (head, body) = answer.into_parts();
         let mut answer = Response::new(Body::new(body));
@@ -190,16 +187,10 @@ impl Registry {
         }
         let credentials = self.shared.credentials.borrow().clone().ok_or(Refusal::NotReady)?;
         let away = |error: tonic::transport::Error| {
-            Refusal::Away(format!("{address}: {}", innermost(&error)))
+            Refusal::Away(format!("{address}: {}", root_cause(&error)))
         };
-        let endpoint = Endpoint::from_shared(format!("https://{address}")).map_err(away)?;
-        let endpoint = endpoint.tls_config(credentials.current().client_config()).map_err(away)?;
-        let endpoint = endpoint
-            .connect_timeout(CONNECT)
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
-            .http2_adaptive_window(true)
-            .tcp_nodelay(true);
+        let tls = credentials.current().client_config();
+        let endpoint = DIALER.endpoint(address, tls).map_err(away)?.http2_adaptive_window(true);
         let channel = endpoint.connect().await.map_err(away)?;
         self.channels().insert(address.to_owned(), channel.clone());
         Ok(channel)
@@ -208,9 +199,4 @@ impl Registry {
 
 fn address(from: IpAddr) -> HeaderValue {
     HeaderValue::from_str(&from.to_string()).expect("an address is plain text")
-}
-
-/// The reason: what is around it says only that it was the transport.
-fn innermost(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), innermost)
 }

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use http::{HeaderMap, Request as HttpRequest, Response};
+use http::{Request as HttpRequest, Response};
 use serde_json::json;
 use shoal_core::store::{Payload, Store};
 use shoal_image::Digest;
-use shoal_manager::{ControlGate, caller_identity};
+use shoal_manager::ControlGate;
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::{
     Author, CreatePayloadRequest, PayloadKind, PayloadSpec, RemovePayloadRequest,
     UpdatePayloadRequest,
 };
-use tonic::metadata::MetadataMap;
+use shoal_rpc::auth::Principal;
 use tonic::{Code, Request, Status};
 
 use super::error::Refusal;
@@ -170,11 +170,9 @@ impl Call<'_> {
             true => self.user.name.clone(),
             false => format!("{} (registry)", self.user.name),
         };
-        let mut headers = HeaderMap::new();
         let node = self.registry.shared.node.name.clone();
-        caller_identity::sign(&mut headers, &Author { user, node });
         let mut request = Request::new(message);
-        *request.metadata_mut() = MetadataMap::from_headers(headers);
+        request.extensions_mut().insert(Principal::User(Author { user, node }));
         request
     }
 }

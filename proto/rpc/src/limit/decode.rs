@@ -12,6 +12,8 @@ use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::method::Method;
+
 /// Whether it is compressed, and its length (gRPC over HTTP2, "Length-Prefixed-Message").
 const PREFIX: usize = 5;
 /// Bytes of one message, as tonic has it.
@@ -97,21 +99,8 @@ async fn pause(time: Duration) {
 /// What a node answers to a call at `path` that is passed on to it: whoever has asked decodes it, and trusts this node.
 #[must_use]
 pub fn checked_answer(path: &str, answer: Body) -> Body {
-    /// Their messages have no lists, and bytes that may look like anything.
-    const OF_BYTES: [&str; 6] = [
-        "ContainerLogs",
-        "AttachContainer",
-        "ExecContainer",
-        "ExportContainer",
-        "CopyFromContainer",
-        "Build",
-    ];
-    let (most, depth) = match path.rsplit('/').next().unwrap_or_default() {
-        call if OF_BYTES.contains(&call) => (1000, 1),
-        // A path for each file.
-        "DiffContainer" => (4_000_000, 2),
-        _ => (300_000, 8),
-    };
+    let limit = Method::lookup(path).ok().and_then(|method| method.field_limit);
+    let (most, depth) = limit.unwrap_or((300_000, 8));
     let parts = Parts { longest: ROOM as u32, most, depth };
     let answer =
         checked(answer, parts, Arc::new(Semaphore::new(ROOM)), Box::new(|_| Duration::ZERO));

@@ -1,0 +1,72 @@
+//! Incoming TLS connections.
+//!
+//! Any host or container can connect, so handshakes run concurrently, with a timeout and a limit on
+//! their number. A client that stalls its handshakes cannot block other clients.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use crate::limit::preauth::Places;
+
+/// Maximum number of established connections that wait for the server.
+const BACKLOG: usize = 64;
+/// Maximum number of concurrent handshakes. A legitimate handshake takes milliseconds, so it is
+/// rarely the oldest, which is evicted first.
+const MAX_HANDSHAKES: usize = 256;
+/// Delay after `accept(2)` fails.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Supplies a listener's TLS configuration, which changes when its certificate is renewed.
+pub trait TlsSource: Send + 'static {
+    /// Returns the configuration for the next connection, or `None` to close that connection.
+    fn current(&mut self) -> impl Future<Output = Option<TlsAcceptor>> + Send;
+}
+
+/// Accepts connections in a background task and yields those that complete their handshake within
+/// `timeout`. Dropping the receiver closes the listener.
+pub fn incoming(
+    listener: TcpListener,
+    mut tls: impl TlsSource,
+    timeout: Duration,
+) -> mpsc::Receiver<(TlsStream<TcpStream>, SocketAddr)> {
+    let (established, receiver) = mpsc::channel(BACKLOG);
+    tokio::spawn(async move {
+        let mut handshakes = Places::new(MAX_HANDSHAKES);
+        loop {
+            let accepted = tokio::select! {
+                accepted = listener.accept() => accepted,
+                () = established.closed() => return,
+            };
+            let (stream, peer) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+                    continue;
+                }
+            };
+            let Some(acceptor) = tls.current().await else { continue };
+            let established = established.clone();
+            let handshake = tokio::spawn(async move {
+                // Nagle's algorithm would delay small messages.
+                let _ = stream.set_nodelay(true);
+                if let Ok(Ok(stream)) = tokio::time::timeout(timeout, acceptor.accept(stream)).await
+                {
+                    // Fails only if the server has stopped.
+                    let _ = established.send((stream, peer)).await;
+                }
+            });
+            handshakes.forget(AbortHandle::is_finished);
+            if let Some(evicted) = handshakes.add(peer.ip(), handshake.abort_handle()) {
+                evicted.abort();
+            }
+        }
+    });
+    receiver
+}

@@ -1,0 +1,74 @@
+//! Authentication and authorization.
+//!
+//! A listener establishes the [`Principal`] of a request and calls [`authorize`] before it reads
+//! the body. Routers and handlers then find the principal in the request's extensions.
+
+mod peer;
+mod principal;
+
+use http::Request;
+use tonic::Status;
+
+pub use self::peer::PeerAuth;
+pub use self::principal::Principal;
+use crate::identity::NodeIdentity;
+use crate::method::{Method, Permission};
+
+/// A server's current view of the cluster's nodes. A certificate alone is not enough, because it
+/// stays valid after its node is demoted or removed.
+pub trait Members: Send + Sync {
+    /// Checks that `peer` is still a node of the cluster.
+    ///
+    /// # Errors
+    /// Returns the status with which to reject the request.
+    fn check_node(&self, peer: &NodeIdentity) -> Result<(), Status>;
+
+    /// Checks that `peer` is currently a manager.
+    ///
+    /// # Errors
+    /// Returns the status with which to reject the request.
+    fn check_manager(&self, peer: &NodeIdentity) -> Result<(), Status>;
+}
+
+/// Checks `request` against the method table, attaches `principal` to it and returns its method.
+///
+/// # Errors
+/// Fails if the method is unknown or `principal` may not call it.
+pub fn authorize<B>(
+    request: &mut Request<B>,
+    principal: Principal,
+    members: &dyn Members,
+) -> Result<&'static Method, Status> {
+    use Permission::{Join, LocalOperator, Manager, Node, Operator};
+
+    let method = Method::lookup(request.uri().path())?;
+    match (&principal, method.permission) {
+        (Principal::Anonymous | Principal::Node(_), Join)
+        | (Principal::User(_), Operator | LocalOperator)
+        | (Principal::ForwardedUser(_), Operator) => {}
+        (Principal::Node(peer), Node) => members.check_node(peer)?,
+        (Principal::Node(peer), Manager | Operator) => members.check_manager(peer)?,
+        (Principal::Anonymous, _) => return Err(certificate_required()),
+        _ => {
+            let message = format!("permission denied: this client may not call {}", method.name);
+            return Err(Status::permission_denied(message));
+        }
+    }
+    request.extensions_mut().insert(principal);
+    Ok(method)
+}
+
+/// Returns the node that sent an authorized request.
+///
+/// # Errors
+/// Returns `Unauthenticated` if the request's principal is not a node.
+pub fn calling_node<T>(request: &tonic::Request<T>) -> Result<NodeIdentity, Status> {
+    match request.extensions().get::<Principal>() {
+        Some(Principal::Node(identity)) => Ok(identity.clone()),
+        _ => Err(certificate_required()),
+    }
+}
+
+fn certificate_required() -> Status {
+    Status::unauthenticated("a node certificate is required")
+}

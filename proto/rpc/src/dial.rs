@@ -1,0 +1,64 @@
+//! Outgoing TLS connections to other nodes.
+
+use std::time::Duration;
+
+use shoal_proto::{MAX_HEADERS, NodeId};
+use tonic::transport::{ClientTlsConfig, Endpoint, Error};
+
+use crate::identity::node_name;
+
+/// Timeouts that determine how quickly a connection detects an unreachable node.
+#[derive(Debug, Clone, Copy)]
+pub struct Dialer {
+    /// Timeout for establishing the connection.
+    pub connect_timeout: Duration,
+    /// Interval between HTTP/2 pings.
+    pub ping_interval: Duration,
+    /// Time after which an unanswered ping closes the connection.
+    pub ping_timeout: Duration,
+    /// Whether to ping while no request is in flight.
+    pub ping_while_idle: bool,
+}
+
+impl Dialer {
+    /// Creates a dialer that uses `timeout` for everything and does not ping while idle.
+    #[must_use]
+    pub const fn with_timeout(timeout: Duration) -> Self {
+        Self {
+            connect_timeout: timeout,
+            ping_interval: timeout,
+            ping_timeout: timeout,
+            ping_while_idle: false,
+        }
+    }
+
+    /// Returns an endpoint for the server at `address`, whose certificate must satisfy `tls`.
+    ///
+    /// # Errors
+    /// Fails if `address` is not `HOST:PORT` or `tls` is invalid.
+    pub fn endpoint(&self, address: &str, tls: ClientTlsConfig) -> Result<Endpoint, Error> {
+        Ok(Endpoint::from_shared(format!("https://{address}"))?
+            .tls_config(tls)?
+            .http2_max_header_list_size(MAX_HEADERS)
+            .connect_timeout(self.connect_timeout)
+            .http2_keep_alive_interval(self.ping_interval)
+            .keep_alive_timeout(self.ping_timeout)
+            .keep_alive_while_idle(self.ping_while_idle)
+            .tcp_nodelay(true))
+    }
+}
+
+/// Returns an endpoint that accepts only the certificate of `node`, whatever its role.
+///
+/// # Errors
+/// Fails if `address` is not `HOST:PORT` or `tls` is invalid.
+pub fn node_endpoint(address: &str, node: NodeId, tls: ClientTlsConfig) -> Result<Endpoint, Error> {
+    const DIALER: Dialer = Dialer::with_timeout(Duration::from_secs(2));
+    DIALER.endpoint(address, tls.domain_name(node_name(node)))
+}
+
+/// Returns the message of the innermost source of `error`. Tonic's own says only "transport error".
+#[must_use]
+pub fn root_cause(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}

@@ -1,0 +1,172 @@
+//! The entries of the method table.
+
+use super::Method;
+use super::Permission::{self, Join, LocalOperator, Operator};
+use super::Route::{self, Container, Leader, Local, Manager, Node};
+use super::TargetField::{Header, Repeated, Single};
+
+/// The methods of each service.
+pub(super) const SERVICES: &[(&str, &[Method])] = &[
+    ("shoal.v1.Blobs", BLOBS),
+    ("shoal.v1.Builds", BUILDS),
+    ("shoal.v1.Containers", CONTAINERS),
+    ("shoal.v1.Control", CONTROL),
+    ("shoal.v1.Dispatcher", DISPATCHER),
+    ("shoal.v1.Images", IMAGES),
+    ("shoal.v1.Lock", LOCK),
+    ("shoal.v1.NodeCa", NODE_CA),
+    ("shoal.v1.Raft", RAFT),
+    ("shoal.v1.Volumes", VOLUMES),
+    ("grpc.health.v1.Health", HEALTH),
+    ("grpc.reflection.v1.ServerReflection", SERVER_REFLECTION),
+];
+
+const BLOBS: &[Method] = &[rpc("ReadBlob", Permission::Node, Local)];
+
+const BUILDS: &[Method] = &[
+    rpc("Build", Operator, Node).raw_bytes(),
+    rpc("ListBuildCache", Operator, Node),
+    rpc("PruneBuildCache", Operator, Node),
+];
+
+const CONTAINERS: &[Method] = &[
+    rpc("CreateContainer", Operator, Node),
+    rpc("StartContainer", Operator, Container(Single)),
+    rpc("StopContainer", Operator, Container(Single)),
+    rpc("RestartContainer", Operator, Container(Single)),
+    rpc("KillContainer", Operator, Container(Single)),
+    rpc("PauseContainer", Operator, Container(Single)),
+    rpc("UnpauseContainer", Operator, Container(Single)),
+    rpc("RenameContainer", Operator, Container(Single)),
+    rpc("RemoveContainer", Operator, Container(Single)),
+    rpc("UpdateContainer", Operator, Container(Single)),
+    rpc("ConnectNetwork", Operator, Container(Single)),
+    rpc("DisconnectNetwork", Operator, Container(Single)),
+    rpc("WaitContainer", Operator, Container(Single)).cancel_on_disconnect(),
+    rpc("ListContainers", Operator, Node),
+    rpc("InspectContainer", Operator, Container(Single)),
+    rpc("ContainerLogs", Operator, Container(Single)).raw_bytes(),
+    rpc("AttachContainer", Operator, Container(Header)).raw_bytes(),
+    rpc("ExecContainer", Operator, Container(Header)).raw_bytes(),
+    rpc("TopContainer", Operator, Container(Single)),
+    rpc("ContainerStats", Operator, Container(Repeated)),
+    rpc("GetNodeNetwork", Operator, Node),
+    rpc("WatchNode", Operator, Node),
+    // The response has one path per changed file.
+    rpc("DiffContainer", Operator, Container(Single)).max_fields(4_000_000, 2),
+    rpc("CommitContainer", Operator, Container(Single)),
+    rpc("ExportContainer", Operator, Container(Single)).raw_bytes(),
+    rpc("CopyFromContainer", Operator, Container(Single)).raw_bytes(),
+    rpc("CopyToContainer", Operator, Container(Header)),
+    rpc("TrustProjects", Operator, Node),
+];
+
+const CONTROL: &[Method] = &[
+    rpc("GetInfo", Operator, Manager),
+    rpc("ListNodes", Operator, Manager),
+    rpc("GetNode", Operator, Manager),
+    rpc("UpdateNode", Operator, Leader),
+    rpc("RemoveNode", Operator, Leader),
+    // Writes to the store when it rotates the token.
+    rpc("GetJoinToken", Operator, Leader),
+    rpc("DeployStack", Operator, Leader),
+    rpc("ListStacks", Operator, Manager),
+    rpc("RemoveStack", Operator, Leader),
+    rpc("ListServices", Operator, Manager),
+    rpc("GetService", Operator, Manager),
+    rpc("CreateService", Operator, Leader),
+    rpc("UpdateService", Operator, Leader),
+    rpc("RollbackService", Operator, Leader),
+    rpc("ScaleService", Operator, Leader),
+    rpc("RemoveService", Operator, Leader),
+    rpc("CreatePayload", Operator, Leader),
+    rpc("UpdatePayload", Operator, Leader),
+    rpc("ListPayloads", Operator, Manager),
+    rpc("GetPayload", Operator, Manager),
+    rpc("RemovePayload", Operator, Leader),
+    rpc("PruneRegistry", Operator, Leader),
+    rpc("ListTasks", Operator, Manager),
+    rpc("ListNetworks", Operator, Manager),
+    rpc("GetNetwork", Operator, Manager),
+    rpc("CreateNetwork", Operator, Leader),
+    rpc("RemoveNetwork", Operator, Leader),
+    rpc("PruneNetworks", Operator, Leader),
+    rpc("Watch", Operator, Manager),
+    rpc("WatchRollout", Operator, Manager),
+    rpc("WatchHistory", Operator, Manager),
+    rpc("Logs", Operator, Leader),
+    rpc("GetCluster", Operator, Manager),
+    rpc("UpdateCluster", Operator, Leader),
+    // Writes to the store when it rotates the key.
+    rpc("GetUnlockKey", Operator, Leader),
+    rpc("RotateCa", Operator, Leader),
+    rpc("Backup", Operator, Manager),
+];
+
+const DISPATCHER: &[Method] = &[
+    // A message can hold thousands of task states, or all volume names.
+    rpc("Session", Permission::Node, Manager).max_fields(200_000, 6),
+    rpc("PublishLogs", Permission::Node, Manager).raw_bytes(),
+    rpc("PlaceContainer", Permission::Node, Manager),
+    rpc("FindBlob", Permission::Node, Manager),
+    rpc("EndSearch", Permission::Node, Manager),
+    // These two requests can list thousands of images.
+    rpc("CheckImages", Permission::Node, Manager).max_fields(30_000, 2),
+    rpc("TellRemovedImages", Permission::Node, Manager).max_fields(30_000, 2),
+];
+
+const IMAGES: &[Method] = &[
+    rpc("CheckLogin", Operator, Node),
+    rpc("ResolveImage", Operator, Node),
+    rpc("PullImage", Operator, Node),
+    rpc("PushImage", Operator, Node),
+    rpc("ImportImage", Operator, Node),
+    rpc("ListImages", Operator, Node),
+    rpc("RemoveImage", Operator, Node),
+    rpc("TagImage", Operator, Node),
+    rpc("InspectImage", Operator, Node),
+    rpc("PruneImages", Operator, Node),
+    rpc("SaveImages", Operator, Node),
+    rpc("LoadImages", Operator, Node),
+    rpc("VerifyImages", Operator, Node).cancel_on_disconnect(),
+];
+
+const LOCK: &[Method] = &[rpc("Unlock", LocalOperator, Local)];
+
+const NODE_CA: &[Method] = &[rpc("GetRoot", Join, Manager), rpc("IssueCertificate", Join, Manager)];
+
+const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];
+
+const VOLUMES: &[Method] = &[
+    rpc("CreateVolume", Operator, Node),
+    rpc("ListVolumes", Operator, Node),
+    rpc("InspectVolume", Operator, Node),
+    rpc("RemoveVolume", Operator, Node),
+];
+
+const HEALTH: &[Method] = &[rpc("Check", LocalOperator, Local), rpc("Watch", LocalOperator, Local)];
+
+const SERVER_REFLECTION: &[Method] = &[rpc("ServerReflectionInfo", LocalOperator, Local)];
+
+/// Creates an entry. Users' calls outlive their client by default, so that Ctrl-C cannot leave an
+/// operation half done.
+const fn rpc(name: &'static str, permission: Permission, route: Route) -> Method {
+    let outlives_client = matches!(permission, Operator | LocalOperator);
+    Method { name, permission, route, outlives_client, field_limit: None }
+}
+
+impl Method {
+    /// Marks a long call that changes nothing, and is useless without its client.
+    const fn cancel_on_disconnect(self) -> Self {
+        Self { outlives_client: false, ..self }
+    }
+
+    const fn max_fields(self, count: usize, depth: usize) -> Self {
+        Self { field_limit: Some((count, depth)), ..self }
+    }
+
+    /// Marks messages that carry arbitrary bytes, which must not be counted as nested fields.
+    const fn raw_bytes(self) -> Self {
+        self.max_fields(1000, 1)
+    }
+}
