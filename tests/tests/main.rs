@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod access;
 mod attributes;
 mod builds;
 mod built_stacks;

@@ -93,6 +93,23 @@ async fn ask(channel: Channel, call: Call, messages: Vec<Vec<u8>>) -> Vec<Vec<u8
     answers
 }
 
+/// Calls `path` with a message that is not valid protobuf, and returns the resulting status. This
+/// shows whether the call is authorized, without any side effect.
+///
+/// # Panics
+/// Panics if `path` or a header is invalid, or the channel is closed.
+pub async fn probe(channel: Channel, path: &str, headers: &[(&'static str, &str)]) -> Status {
+    let mut client = Grpc::new(channel);
+    client.ready().await.expect("the channel is open");
+    let path = PathAndQuery::try_from(path).expect("the path is valid");
+    // A truncated varint.
+    let mut request = Request::new(vec![0xff]);
+    for &(name, value) in headers {
+        request.metadata_mut().insert(name, value.parse().expect("the header is valid"));
+    }
+    client.unary(request, path, Bytes).await.err().unwrap_or_else(|| Status::ok(""))
+}
+
 /// Messages as they are.
 struct Bytes;
 

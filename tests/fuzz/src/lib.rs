@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 pub use alone::{Test, alone, limited};
-pub use calls::{BETWEEN_NODES, Caller, FOR_PEOPLE, storm};
+pub use calls::{BETWEEN_NODES, Caller, FOR_PEOPLE, probe, storm};
 pub use message::{Call, Schema, Words};
 pub use mutate::Random;
 
