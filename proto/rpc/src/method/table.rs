@@ -44,6 +44,8 @@ const CONTAINERS: &[Method] = &[
     rpc("DisconnectNetwork", Operator, Container(Single)),
     rpc("WaitContainer", Operator, Container(Single)).cancel_on_disconnect(),
     rpc("ListContainers", Operator, Node),
+    rpc("PruneContainers", Operator, Node),
+    rpc("DiskUsage", Operator, Node),
     rpc("InspectContainer", Operator, Container(Single)),
     rpc("ContainerLogs", Operator, Container(Single)).raw_bytes(),
     rpc("AttachContainer", Operator, Container(Header)).raw_bytes(),
@@ -142,6 +144,7 @@ const VOLUMES: &[Method] = &[
     rpc("ListVolumes", Operator, Node),
     rpc("InspectVolume", Operator, Node),
     rpc("RemoveVolume", Operator, Node),
+    rpc("PruneVolumes", Operator, Node),
 ];
 
 const HEALTH: &[Method] = &[rpc("Check", LocalOperator, Local), rpc("Watch", LocalOperator, Local)];
