@@ -54,13 +54,13 @@ example() {
     ctl info | grep -i cgroups
     ctl image import /tests/hello.tar shoal-hello --cmd '["/hello","web"]' || stop "import failed"
     ctl stack deploy -f /tests/compose.yml hello --timeout 120s 2>&1 | cat
-    [ "$(ctl stack ps hello | grep -c -i running)" = 4 ] || { cat /tmp/agent.log; stop "deploy failed"; }
+    [ "$(ctl stack ps -q -f state=running hello | grep -c .)" = 4 ] || { cat /tmp/agent.log; stop "deploy failed"; }
     curl -fsS -m 20 http://127.0.0.1:8080/whoami || { cat /tmp/agent.log; stop "no answer"; }
     kill -9 $agent
     wait $agent
     start
     ctl stack ps hello
-    [ "$(ctl stack ps hello | grep -c -i running)" = 4 ] || stop "not all run after a restart"
+    [ "$(ctl stack ps -q -f state=running hello | grep -c .)" = 4 ] || stop "not all run after a restart"
     curl -fsS -m 20 http://127.0.0.1:8080/whoami || stop "no answer after a restart"
     ctl stack rm hello || stop "rm failed"
     kill $agent
@@ -103,4 +103,4 @@ if [ $# = 0 ]; then
 else
     "$@"
 fi
-stop "all passed"
+stop "result=pass"

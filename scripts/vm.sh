@@ -167,8 +167,8 @@ UNIT
 #!/bin/sh
 $1
 case \$? in
-0) echo "VM: all passed" ;;
-75) echo "VM: again" && exit ;;
+0) echo "VM: result=pass" ;;
+75) echo "VM: result=retry" && exit ;;
 esac
 systemctl start --no-block poweroff.target
 PROGRAM
@@ -207,7 +207,7 @@ while
         -drive "file=$dir/disk,format=raw,if=virtio,cache=unsafe" \
         -nographic -no-reboot -nic none -kernel "$kernel" -initrd "$dir/initrd.gz" \
         -append "console=ttyS0 panic=-1 quiet cgroup_no_v1=all no_timer_check mitigations=off" </dev/null | tee "$dir/log"
-    grep -q '^VM: again' "$dir/log"
+    grep -q '^VM: result=retry' "$dir/log"
 do :; done
 rm -f "$dir/disk"
-grep -q '^VM: all passed' "$dir/log" || fail "it did not pass; see $dir/log"
+grep -q '^VM: result=pass' "$dir/log" || fail "it did not pass; see $dir/log"

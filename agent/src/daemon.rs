@@ -393,7 +393,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         uplink: Arc::default(),
         cluster: watch::Sender::default(),
         network_trouble: watch::Sender::default(),
-        trouble: watch::Sender::default(),
+        unschedulable_reason: watch::Sender::default(),
         restarts: Restarts::default(),
         leaving: Mutex::default(),
     }))

@@ -162,7 +162,7 @@ async fn hold(
     let (channel, manager) = connect(managers, credentials).await?;
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
     let mut volumes = node.volumes.names();
-    let mut trouble = node.trouble.subscribe();
+    let mut unschedulable_reason = node.unschedulable_reason.subscribe();
     let mut hosts = node.hosts.found();
     let mut taken = node.network.taken_ports();
     taken.mark_changed();
@@ -178,7 +178,7 @@ async fn hold(
         advertise_address: managers.own_address().to_owned(),
         description: Some(description),
         protocol: PROTOCOL,
-        trouble: trouble.borrow_and_update().clone(),
+        unschedulable_reason: unschedulable_reason.borrow_and_update().clone(),
     };
     let (outbound, stream) = mpsc::channel(BACKLOG);
     outbound.send(wrap(agent_message::Message::Hello(hello))).await?;
@@ -225,11 +225,11 @@ async fn hold(
                 let update = StatusUpdate { updates };
                 outbound.send(wrap(agent_message::Message::Status(update))).await?;
             }
-            () = any(&mut volumes, &mut trouble, &mut taken) => {
+            () = any(&mut volumes, &mut unschedulable_reason, &mut taken) => {
                 let volumes = volumes.borrow_and_update().iter().cloned().collect();
-                let trouble = trouble.borrow_and_update().clone();
+                let unschedulable_reason = unschedulable_reason.borrow_and_update().clone();
                 let taken_ports = taken.borrow_and_update().iter().map(taken_port).collect();
-                let inventory = Inventory { volumes, trouble, taken_ports };
+                let inventory = Inventory { volumes, unschedulable_reason, taken_ports };
                 outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
             }
             report = images.next() => {

@@ -270,8 +270,8 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         done => done,
     };
-    for words in output::take_missing().iter().take(suggest::MOST) {
-        suggest::hint(&mut client, words).await.into_iter().for_each(output::note);
+    for status in output::take_missing().iter().take(suggest::MOST) {
+        suggest::hint(&mut client, status).await.into_iter().for_each(output::note);
     }
     done
 }

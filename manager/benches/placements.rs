@@ -114,6 +114,8 @@ fn cluster(nodes: u64) -> Store {
                 waiting_for: String::new(),
                 generic_resources: Vec::new(),
                 stop_reason: String::new(),
+                preempted: false,
+                volume_warning: String::new(),
                 only_node: None,
                 job_iteration: 0,
                 moving: false,

@@ -10,7 +10,9 @@ use shoal_proto::v1::StoreSnapshot;
 use crate::ca::ClusterCa;
 use crate::keys::UnlockKey;
 
-const MAGIC: &[u8] = b"SHOAL-BACKUP-1\n";
+const MAGIC: &[u8] = b"SHOAL-BACKUP-";
+/// Format version, which follows [`MAGIC`] on the first line. Increment it when the store's encoding changes.
+const VERSION: u32 = 2;
 const OPEN: u8 = 0;
 const SEALED: u8 = 1;
 const DIGEST: usize = 32;
@@ -21,8 +23,14 @@ const PLACE: &[u8] = b"backup";
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// Another file.
-    #[error("it is no backup of a cluster: those begin with SHOAL-BACKUP-1")]
+    #[error("not a cluster backup: the file does not start with SHOAL-BACKUP")]
     Form,
+    /// The backup has a different format version.
+    #[error(
+        "the backup was written by another version of Shoal (format {0}, expected {VERSION}); \
+         restore it with the version that wrote it"
+    )]
+    Version(u32),
     /// Cut off, or changed.
     #[error("it is damaged: its checksum does not match")]
     Damaged,
@@ -46,6 +54,7 @@ pub(crate) fn encode(store: &Store) -> Vec<u8> {
         Some(key) => (SEALED, key.cipher().seal(PLACE, &plain)),
     };
     let mut file = MAGIC.to_vec();
+    file.extend(format!("{VERSION}\n").bytes());
     file.push(kind);
     file.extend(Sha256::digest(&body));
     file.extend(body);
@@ -76,6 +85,12 @@ impl Backup {
 
 fn decode(file: &[u8], key: Option<&UnlockKey>) -> Result<Store, BackupError> {
     let rest = file.strip_prefix(MAGIC).ok_or(BackupError::Form)?;
+    let mut lines = rest.splitn(2, |byte| *byte == b'\n');
+    let version = lines.next().and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
+    let (version, rest) = version.zip(lines.next()).ok_or(BackupError::Damaged)?;
+    if version != VERSION {
+        return Err(BackupError::Version(version));
+    }
     let (&kind, rest) = rest.split_first().ok_or(BackupError::Damaged)?;
     let (digest, body) = rest.split_at_checked(DIGEST).ok_or(BackupError::Damaged)?;
     if Sha256::digest(body).as_slice() != digest {
@@ -136,5 +151,12 @@ mod tests {
         let other = UnlockKey::generate();
         assert_eq!(Backup::open(&file, Some(&other)).err(), Some(BackupError::WrongKey));
         assert!(Backup::open(&file, Some(&key)).is_ok());
+    }
+
+    #[test]
+    fn older_backup_is_rejected_with_its_version() {
+        let mut file = encode(&store(None));
+        file[MAGIC.len()] = b'1';
+        assert_eq!(Backup::open(&file, None).err(), Some(BackupError::Version(1)));
     }
 }

@@ -22,14 +22,14 @@ use shoal_core::lookup::LookupError;
 use shoal_core::node::{self, Arrival};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Changes, Store};
-use shoal_proto::NodeId;
-use shoal_proto::v1::dispatcher_server;
 use shoal_proto::v1::{
     AgentMessage, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, EndSearchResponse,
     FindBlobRequest, FindBlobResponse, Hello, ManagerMessage, NodeState, PlaceContainerRequest,
     PlaceContainerResponse, PublishLogsRequest, PublishLogsResponse, Redirect,
     TellRemovedImagesRequest, TellRemovedImagesResponse, agent_message, manager_message,
 };
+use shoal_proto::v1::{ErrorReason, dispatcher_server};
+use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::calling_node;
 use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt};
@@ -292,7 +292,9 @@ fn not_kept(error: ObservedError) -> Status {
 fn not_placed(error: PlaceError) -> Status {
     let message = error.to_string();
     match error {
-        PlaceError::Lookup(LookupError::Missing { .. }) => Status::not_found(message),
+        PlaceError::Lookup(LookupError::Missing { kind, name }) => {
+            Status::not_found(message).with_object(ErrorReason::NotFound, kind, &name)
+        }
         PlaceError::Lookup(LookupError::Ambiguous { .. } | LookupError::Several { .. })
         | PlaceError::Twice { .. }
         | PlaceError::Names => Status::invalid_argument(message),
@@ -332,7 +334,7 @@ impl Dispatcher {
             name: hello.node_name,
             address: hello.advertise_address,
             description: hello.description.unwrap_or_default(),
-            trouble: hello.trouble,
+            unschedulable_reason: hello.unschedulable_reason,
         };
         status_validation::check_name("the name", &arrival.name)
             .and_then(|()| status_validation::check_name("the address", &arrival.address))

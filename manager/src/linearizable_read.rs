@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use shoal_core::store::{Conflict, Node, Store};
-use shoal_proto::v1::{NodeRole, NodeState};
+use shoal_proto::StatusExt;
+use shoal_proto::v1::{ErrorReason, NodeRole};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -32,7 +33,7 @@ pub(crate) async fn barrier(raft: &Raft) -> Result<Store, Status> {
     }
 }
 
-/// Says who lacks, as far as is known here.
+/// Builds the error for a request that needs a leader while there is none.
 pub(crate) fn no_leader(raft: &Raft) -> Status {
     let store = raft.store();
     let own = raft.status().id;
@@ -52,24 +53,38 @@ pub(crate) fn no_leader(raft: &Raft) -> Status {
              a moment, or ask on another manager",
         );
     }
-    let managers = store.nodes().filter(|node| node.spec.role() == NodeRole::Manager);
-    let (mut all, mut down) = (0, Vec::new());
-    for manager in managers {
-        all += 1;
-        if manager.status.state() != NodeState::Ready {
-            down.push(manager.spec.name.as_str());
-        }
-    }
-    let known = match down.as_slice() {
-        [] => String::new(),
-        down => format!("; when it was last known, these were down: {}", down.join(", ")),
+    let describe = |&id: &u64| {
+        let node = store.nodes().find(|node| node.raft_id.is_some_and(|known| known.get() == id));
+        let name = node.map_or_else(|| format!("manager {id}"), |node| node.spec.name.clone());
+        (name, id == own || raft.is_connected(id))
     };
-    Status::unavailable(format!(
-        "no manager leads: of {all} managers {} must reach each other{known}. Bring the others back; \
-         if they are lost for good, start this agent with --force-new-cluster. \"ctl --stale\" shows \
-         what was known",
-        all / 2 + 1
-    ))
+    let mut voters: Vec<_> = raft.members().voters.iter().map(describe).collect();
+    voters.sort();
+    Status::unavailable(no_leader_message(&voters)).with_reason(ErrorReason::NoLeader)
+}
+
+/// Lists the voters, given as (name, is reachable), followed by the remedy.
+///
+/// Suggests `--force-new-cluster` only if quorum is lost, because it discards the other managers.
+fn no_leader_message(voters: &[(String, bool)]) -> String {
+    let states: Vec<_> = voters
+        .iter()
+        .map(|(name, is_reachable)| {
+            format!("{name}: {}", if *is_reachable { "reachable" } else { "unreachable" })
+        })
+        .collect();
+    let (total, quorum) = (voters.len(), voters.len() / 2 + 1);
+    let remedy = if voters.iter().filter(|(_, is_reachable)| *is_reachable).count() >= quorum {
+        "Enough managers are reachable: try again, and check them for slow or full disks"
+    } else {
+        "Restore the unreachable managers; if they are permanently lost, restart this agent with \
+         --force-new-cluster"
+    };
+    format!(
+        "the cluster has no leader ({}); an election needs {quorum} of {total} managers. {remedy}. \
+         \"ctl --stale\" shows the last known state",
+        states.join(", ")
+    )
 }
 
 /// What a change that was not made, or is not known to have been, is answered with.
@@ -115,5 +130,26 @@ mod tests {
         let message = refusal.message();
         assert!(message.contains("joining") && !message.contains("new-cluster"), "{message}");
         raft.shutdown().await;
+    }
+
+    #[test]
+    fn force_new_cluster_is_suggested_only_without_quorum() {
+        for has_quorum in [false, true] {
+            let voters = [("a", true), ("b", false), ("c", has_quorum)];
+            let message = no_leader_message(&voters.map(|(name, up)| (name.to_owned(), up)));
+            assert!(message.contains("(a: reachable, b: unreachable, c: "), "{message}");
+            assert_eq!(message.contains("--force-new-cluster"), !has_quorum, "{message}");
+        }
+    }
+
+    #[test]
+    fn full_disk_error_names_the_manager_and_omits_library_details() {
+        let source = raft_engine::Error::TryAgain("logbatch".to_owned());
+        let full = crate::raft::RaftError::Full { path: "/data/raft".into(), source };
+        let status = Status::from(ProposeError::storage("n1", &full));
+        assert_eq!(
+            status.message(),
+            "the disk of manager n1 is full; free space for /data/raft on n1, then try again"
+        );
     }
 }

@@ -20,9 +20,9 @@ mod term_cache;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use shoal_core::store::{Change, Conflict, Event, Object, Origin, Store};
@@ -213,7 +213,7 @@ pub enum ProposeError {
     #[error("the managers can't be changed so: {0}")]
     Members(String),
     /// The log can't be written. The change is not confirmed; it may still commit later.
-    #[error("the raft log can't be written: {0}; free space or repair the disk, then try again")]
+    #[error("{0}, then try again")]
     Storage(String),
     /// More than one entry may hold.
     #[error("the change is {size} bytes, more than the {limit} that one change may have")]
@@ -226,6 +226,23 @@ pub enum ProposeError {
     /// This manager is stopping.
     #[error("the manager is stopping")]
     Stopped,
+}
+
+impl ProposeError {
+    /// Describes a failed log write. Names the manager, because the client may be on another node.
+    pub(crate) fn storage(manager: &str, error: &RaftError) -> Self {
+        let disk_full = |path: &PathBuf| {
+            let path = path.display();
+            format!("the disk of manager {manager} is full; free space for {path} on {manager}")
+        };
+        Self::Storage(match error {
+            RaftError::Full { path, .. } => disk_full(path),
+            RaftError::Io { path, source } if source.kind() == std::io::ErrorKind::StorageFull => {
+                disk_full(path)
+            }
+            _ => format!("manager {manager} cannot write its Raft log: {error}; check its disk"),
+        })
+    }
 }
 
 /// Whether this manager leads.
@@ -294,6 +311,8 @@ pub struct Raft {
     pulse: Pulse,
     /// For bytes of other members' messages that the thread has not taken in yet.
     room: Arc<Semaphore>,
+    /// Raft IDs of the managers to which the transport has an open connection.
+    connected: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 /// Bytes of messages that wait for the thread: the largest snapshot, and what else comes with it.
@@ -352,10 +371,31 @@ pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError
     let published = started.await.unwrap_or_else(|_| {
         Err(RaftError::Thread(std::io::Error::other("it ended before it was ready")))
     })?;
-    Ok(Raft { orders, published, pulse, room: Arc::new(Semaphore::new(MAX_WAITING)) })
+    Ok(Raft {
+        orders,
+        published,
+        pulse,
+        room: Arc::new(Semaphore::new(MAX_WAITING)),
+        connected: Arc::default(),
+    })
 }
 
 impl Raft {
+    /// Records whether the transport has an open connection to `peer`. Used only for diagnostics.
+    pub(crate) fn set_connected(&self, peer: u64, is_connected: bool) {
+        let mut connected = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_connected {
+            connected.insert(peer);
+        } else {
+            connected.remove(&peer);
+        }
+    }
+
+    /// Returns whether the transport has an open connection to `peer`.
+    pub(crate) fn is_connected(&self, peer: u64) -> bool {
+        self.connected.lock().unwrap_or_else(PoisonError::into_inner).contains(&peer)
+    }
+
     /// Commits the changes, all or none. Returns the commit: its store holds them.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 
 pub(crate) mod assignments;
 pub(crate) mod credentials;
+pub mod error_info;
 pub mod id;
 pub mod json;
 pub(crate) mod task_state;

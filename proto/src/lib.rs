@@ -26,6 +26,7 @@ pub const PROTOCOL: u32 = 2;
 /// of more than 16 KiB, which is usual, a client would hear nothing.
 pub const MAX_HEADERS: u32 = 1 << 20;
 
+pub use api::error_info::StatusExt;
 pub use api::id::{ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId};
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
 pub use units::bytesize::ByteSize;

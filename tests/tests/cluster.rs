@@ -53,6 +53,29 @@ fn a_lost_node_is_replaced_within_seconds_and_stops_its_own_when_it_is_back() {
 }
 
 #[test]
+fn agent_rejects_older_data_and_leaves_it_untouched() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = shoal_tests::Agent::prepare();
+    let data = agent.dir().join("data");
+    std::fs::create_dir_all(&data).unwrap();
+    let files = [("format", "5\n"), ("state", "old")];
+    for (name, content) in files {
+        std::fs::write(data.join(name), content).unwrap();
+    }
+    let output = agent.command().stderr(std::process::Stdio::piped()).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("format 5"), "{stderr}");
+    for (name, content) in files {
+        assert_eq!(std::fs::read_to_string(data.join(name)).unwrap(), content);
+    }
+    let entries = std::fs::read_dir(&data).unwrap().flatten();
+    assert_eq!(entries.filter(|entry| entry.file_name() != "agent.lock").count(), files.len());
+}
+
+#[test]
 fn a_node_whose_disk_is_full_says_so_and_gets_nothing_new() {
     let _turn = turn();
     if skip() {

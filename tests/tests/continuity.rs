@@ -235,13 +235,13 @@ fn the_next_attempt_goes_on_with_what_the_last_has_written() {
     let again = "own 4 volume 4".to_owned();
     until("it has gone on after a reboot", || said(&agent, "db"), |lines| lines.contains(&again));
     let shown = agent.must(&["service", "ps", "db"]);
-    assert!(!shown.contains("new files"), "{shown}");
+    assert!(!shown.contains("started with"), "{shown}");
 
     agent.must(&["service", "update", "--args", &format!("sh -c '{COUNT}; sleep 1000'"), "db"]);
     let lines = said(&agent, "db");
     assert!(lines.contains(&"own 1 volume 5".to_owned()), "another spec, the same data: {lines:?}");
     let shown = agent.must(&["service", "ps", "db"]);
-    assert!(shown.contains("new files: the spec is another"), "{shown}");
+    assert!(!shown.contains("started with"), "{shown}");
 
     agent.must(&["service", "rm", "db"]);
     let left = || {
@@ -457,7 +457,7 @@ fn a_task_that_starts_first_has_the_volumes_and_a_rollback_goes_back_to_the_laye
     assert_eq!(found_at_start(&agent, "db", 2), "start kept");
     until_one_runs();
     let shown = agent.must(&["service", "ps", "db"]);
-    assert!(shown.contains("new files: the spec is another"), "{shown}");
+    assert!(!shown.contains("started with"), "{shown}");
     crash(&agent, "db");
     until_back(3);
 
@@ -519,7 +519,9 @@ fn the_next_attempt_stays_on_its_node_with_its_images_volumes_while_it_can() {
 
     manager.must(&["node", "update", "--availability", "drain", node]);
     let tasks = || manager.must(&["service", "ps", "db"]);
-    until("it begins afresh", tasks, |all| all.contains("the ones before are on another node"));
+    until("it begins afresh", tasks, |all| {
+        all.contains(&format!("empty anonymous volumes; the previous data is on {node}"))
+    });
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn leaders_and_minorities_are_lost_and_nothing_that_was_acknowledged_with_them()
     until(
         "the one that is left has lost its lead",
         || cluster.managers[stays].ctl(&["node", "ls"]).stderr,
-        |words| words.contains("no manager leads"),
+        |words| words.contains("the cluster has no leader"),
     );
     let before = writers.count();
     std::thread::sleep(Duration::from_secs(3));
@@ -156,7 +156,7 @@ fn a_disk_that_is_full_or_slow_or_torn_costs_no_write() {
     until(
         "the others see what is wrong with it",
         || cluster.managers[other].ctl(&["node", "ls"]).stdout,
-        |nodes| nodes.contains("Ready (log not written)"),
+        |nodes| nodes.contains("Ready (Raft log unwritable)"),
     );
     until(
         "another leads, and all nodes are there",

@@ -107,7 +107,10 @@ fn a_leader_that_is_cut_off_gives_up_and_stops_what_is_no_longer_its_own() {
     let alone = &cluster.managers[leader];
     assert!(!write(alone, "lost"));
     let refused = alone.ctl(&["node", "ls"]);
-    assert!(refused.code == 1 && refused.stderr.contains("no manager leads"), "{refused:#?}");
+    assert!(
+        refused.code == 1 && refused.stderr.contains("the cluster has no leader"),
+        "{refused:#?}"
+    );
     assert_eq!(alone.ctl(&["--stale", "node", "ls"]).code, 0);
     cluster.switch.plug(host, true);
     let healed = Instant::now();
@@ -196,7 +199,8 @@ fn one_survivor_goes_on_alone_and_the_others_come_back_as_workers() {
     let refused = survivor.ctl(&["node", "update", "--label-add", "a=b", "m1"]);
     assert!(
         refused.code == 1
-            && refused.stderr.contains("no manager leads: of 3 managers 2 must reach each other")
+            && refused.stderr.contains("an election needs 2 of 3 managers")
+            && refused.stderr.matches(": unreachable").count() == 2
             && refused.stderr.contains("--force-new-cluster"),
         "{refused:#?}"
     );

@@ -18,6 +18,8 @@ const CHECK: &str = "BUILDKIT_DOCKERFILE_CHECK";
 pub struct Warning {
     /// BuildKit's name, such as `JSONArgsRecommended`.
     pub rule: &'static str,
+    /// The problem, without the rule name or the source location.
+    pub message: String,
     /// What it is about; the message begins with the rule.
     pub diagnostic: Diagnostic,
 }
@@ -71,8 +73,9 @@ impl Log<'_> {
     ) {
         let is_experimental = rule == "InvalidDefinitionDescription";
         if self.warnings.len() < MOST_SHOWN && self.checks.want(rule, is_experimental, comments) {
-            let diagnostic = place.error(format!("{rule}: {}", message()));
-            self.warnings.push(Warning { rule, diagnostic });
+            let message = message();
+            let diagnostic = place.error(format!("{rule}: {message}"));
+            self.warnings.push(Warning { rule, message, diagnostic });
         }
     }
 }

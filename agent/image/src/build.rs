@@ -374,11 +374,9 @@ fn options<'a>(
 
 fn warned(warning: shoal_dockerfile::Warning) -> BuildWarning {
     let place = warning.diagnostic;
-    // For people the rule stands before it.
-    let words = place.message.strip_prefix(warning.rule).and_then(|rest| rest.strip_prefix(": "));
     BuildWarning {
         rule: warning.rule.to_owned(),
-        message: words.unwrap_or(&place.message).to_owned(),
+        message: warning.message,
         line: u32::try_from(place.line).unwrap_or(0),
         column: u32::try_from(place.column).unwrap_or(0),
     }

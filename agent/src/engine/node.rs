@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use shoal_image::ImageStore;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
-use shoal_proto::v1::{GenericResource, Task};
+use shoal_proto::v1::{GenericResource, Task, UnschedulableReason};
 use shoal_runtime::Runtime;
 use tokio::sync::watch;
 
@@ -80,8 +80,8 @@ pub(crate) struct Shared {
     pub(crate) cluster: watch::Sender<ClusterView>,
     /// Why containers on networks would not reach all that they should; none when they do.
     pub(crate) network_trouble: watch::Sender<Option<String>>,
-    /// Why no new tasks can come to this node; empty when they can. See [`disk`].
-    pub(crate) trouble: watch::Sender<String>,
+    /// Why this node accepts no new tasks, or `None` if it accepts them. See [`disk`].
+    pub(crate) unschedulable_reason: watch::Sender<Option<UnschedulableReason>>,
     pub(crate) restarts: Restarts,
     /// Tasks that the managers have forgotten and that have not ended yet.
     pub(crate) leaving: Mutex<BTreeMap<String, Task>>,

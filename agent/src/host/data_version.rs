@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context, bail};
 
 /// Raised with each change of what agents keep on disk or in the replicated log.
-const FORMAT: &str = "5";
+const FORMAT: &str = "6";
 const FILE: &str = "format";
 /// What a folder may have before an agent has used it.
 const OTHERS: [&str; 2] = ["agent.lock", "lost+found"];

@@ -15,7 +15,7 @@ const DATA: [&str; 6] = ["agent", "containers", "files", "images", "logs", "volu
 const RUN: [&str; 3] = ["containers", "network", "payloads"];
 const ROOTS_ALONE: u32 = 0o700;
 
-/// Makes them, and closes those that are open: an older agent made some so.
+/// Creates the private directories and restricts existing ones to root.
 pub(crate) fn close(config: &Config) -> anyhow::Result<()> {
     let data = DATA.iter().map(|name| config.data_dir.join(name));
     for folder in data.chain(RUN.iter().map(|name| config.run_dir.join(name))) {

@@ -1,7 +1,9 @@
 //! What somebody may have meant by a name that there is not.
 
+use shoal_proto::StatusExt;
 use shoal_proto::text::suggest;
-use shoal_proto::v1::ListServicesRequest;
+use shoal_proto::v1::{ErrorReason, ListServicesRequest};
+use tonic::Status;
 
 use super::completion::of_kind;
 use crate::client::Client;
@@ -9,9 +11,10 @@ use crate::client::Client;
 /// So many are offered.
 pub(crate) const MOST: usize = 3;
 
-/// `did you mean shop_app?`, for an error of the form "no such service: app".
-pub(crate) async fn hint(client: &mut Client, words: &str) -> Option<String> {
-    let (kind, name) = words.strip_prefix("no such ")?.split_once(": ")?;
+/// Returns a hint such as `did you mean shop_app?` if `status` reports a missing object.
+pub(crate) async fn hint(client: &mut Client, status: &Status) -> Option<String> {
+    let missing = status.error_info().filter(|info| info.reason() == ErrorReason::NotFound)?;
+    let (kind, name) = (missing.kind.as_str(), missing.name.as_str());
     let mut known = of_kind(client, &kind.to_uppercase()).await.ok()?;
     if kind == "container" {
         // They are called by their services too.

@@ -299,9 +299,9 @@ fn row(node: &Node, answering: &str) -> Row {
         ManagerState::None => ("worker", ""),
     };
     let state = output::capitalized(&status.state().to_string());
-    let condition = match status.trouble.split(':').next() {
-        None | Some("") => state.clone(),
-        Some(trouble) => format!("{state} ({trouble})"),
+    let condition = match &status.unschedulable_reason {
+        None => state.clone(),
+        Some(reason) => format!("{state} ({})", reason.condition()),
     };
     let fields = object! {
         "ID": &node.id,

@@ -178,8 +178,9 @@ fn is_missing(error: &anyhow::Error) -> bool {
 /// That there is no such stack is no failure where Docker finds none in it.
 async fn tell_nothing(client: &mut Client, stack: &str, error: &anyhow::Error) {
     output::note(format!("Nothing found in stack: {stack}"));
-    let words = error.downcast_ref::<Status>().map_or("", Status::message);
-    if let Some(hint) = suggest::hint(client, words).await {
+    if let Some(status) = error.downcast_ref::<Status>()
+        && let Some(hint) = suggest::hint(client, status).await
+    {
         output::note(hint);
     }
 }

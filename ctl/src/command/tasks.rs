@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Args;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    Health, ListNodesRequest, ListTasksRequest, Node, NodeState, Task, TaskState,
+    Health, ListNodesRequest, ListTasksRequest, Node, NodeState, Task, TaskActivity, TaskState,
 };
 
 use super::Ids;
@@ -224,17 +224,21 @@ fn current(task: &Task, whole: bool) -> String {
     let since = format!("{word} {}", time::ago(status.since.as_ref()).to_lowercase());
     let doing = match state {
         _ if state.is_terminal() => "",
+        _ if status.activity() == TaskActivity::PullingImage => status.message.as_str(),
         _ if !task.waiting_for.is_empty() => task.waiting_for.as_str(),
         // Why it gets no further stands by itself.
         _ if !status.error.is_empty() => "",
-        TaskState::Running => status.afresh.as_str(),
-        // What is but the state in other words tells nothing.
-        _ if status.message == "created" || status.message.starts_with(&state.to_string()) => "",
+        TaskState::Running => task.volume_warning.as_str(),
+        TaskState::New if task.not_before.is_some() => status.message.as_str(),
+        TaskState::Pending => status.message.as_str(),
+        // Without an activity, the message only restates the state.
+        _ if status.activity() == TaskActivity::None => "",
         _ => status.message.as_str(),
     };
     match doing {
         "" => since.trim_end().to_owned(),
-        doing if whole => format!("{} ({doing})", since.trim_end()),
+        // A volume warning is never truncated: its end says where the data is.
+        doing if whole || state == TaskState::Running => format!("{} ({doing})", since.trim_end()),
         doing => format!("{} ({})", since.trim_end(), output::brief(doing, STATE_WIDTH)),
     }
 }
@@ -266,12 +270,15 @@ mod tests {
     fn a_task_tells_what_it_does_until_it_runs() {
         let pending = task(TaskState::Pending, "waits for a node");
         assert_eq!(current(&pending, false), "Pending (waits for a node)");
-        let preparing = task(TaskState::Preparing, "preparing image web:1");
+        let mut preparing = task(TaskState::Preparing, "pulling image web:1");
         assert_eq!(current(&preparing, false), "Preparing");
+        preparing.status.get_or_insert_default().set_activity(TaskActivity::PullingImage);
+        preparing.waiting_for = "waiting for the old web.1 to stop".to_owned();
+        assert_eq!(current(&preparing, false), "Preparing (pulling image web:1)");
         let mut running = task(TaskState::Running, "something");
         assert_eq!(current(&running, false), "Running");
-        running.status.get_or_insert_default().afresh = "new files: the spec is another".to_owned();
-        assert_eq!(current(&running, false), "Running (new files: the spec is another)");
+        running.volume_warning = "started with an empty volume data".to_owned();
+        assert_eq!(current(&running, false), "Running (started with an empty volume data)");
         let mut ready = task(TaskState::Ready, "ready");
         ready.waiting_for = "waits for db to be healthy".to_owned();
         assert_eq!(current(&ready, false), "Ready (waits for db to be healthy)");

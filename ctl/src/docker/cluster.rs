@@ -65,7 +65,7 @@ pub(crate) fn node(node: &Node) -> Value {
         "Status": object! {
             "State": status.state().to_string(),
             "Message": match status.message.as_str() {
-                "" => Value::from(&status.trouble).or_omitted(),
+                "" => Value::from(status.unschedulable_reason.as_ref().map(ToString::to_string).unwrap_or_default()).or_omitted(),
                 message => message.into(),
             },
             "Addr": super::without_port(&status.address),

@@ -274,10 +274,10 @@ pub(crate) fn brief(text: &str, width: usize) -> String {
 }
 
 /// What the server has said is not there, as far as it was complained of.
-static MISSING: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static MISSING: Mutex<Vec<tonic::Status>> = Mutex::new(Vec::new());
 
-/// The words of those complaints since the last call: somebody may know what was meant.
-pub(crate) fn take_missing() -> Vec<String> {
+/// Returns the "not found" errors printed since the last call, for name suggestions.
+pub(crate) fn take_missing() -> Vec<tonic::Status> {
     std::mem::take(&mut MISSING.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
@@ -288,7 +288,7 @@ pub(crate) fn complain(error: &anyhow::Error) {
             note(format_args!("error: {}", status.message()));
             if status.code() == tonic::Code::NotFound {
                 let mut missing = MISSING.lock().unwrap_or_else(PoisonError::into_inner);
-                missing.push(status.message().to_owned());
+                missing.push(status.clone());
             }
         }
         Some(status) => note(format_args!("error: {}", status.code())),

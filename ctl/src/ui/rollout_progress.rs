@@ -84,7 +84,8 @@ pub(crate) async fn follow(
             () = &mut deadline, if patience.timeout.is_some() => {
                 display.end();
                 failure_logs::tell(client, &reports.request.services, &last.services).await;
-                return failed("not all is as asked for in time", &last.reasons);
+                let timeout = patience.timeout.unwrap_or_default();
+                return failed(&timeout_message(timeout, &reports.request.services, &last), &last.reasons);
             }
             _ = &mut interrupt => {
                 display.end();
@@ -109,6 +110,20 @@ pub(crate) async fn follow(
             }
         }
     }
+}
+
+/// Describes a timeout. Names the services that lack tasks, or all awaited services if none does.
+fn timeout_message(timeout: Duration, awaited: &[AwaitedService], last: &RolloutStatus) -> String {
+    let incomplete = last.services.iter().filter(|service| service.up < service.wanted);
+    let mut names: Vec<_> = incomplete
+        .map(|service| {
+            format!("{} ({}/{} {})", service.name, service.up, service.wanted, service.state())
+        })
+        .collect();
+    if names.is_empty() {
+        names.extend(awaited.iter().map(|service| service.name.clone()));
+    }
+    format!("timed out after {timeout:?} waiting for {}", names.join(", "))
 }
 
 fn failed(what: &str, reasons: &[String]) -> anyhow::Result<ExitCode> {
@@ -255,5 +270,37 @@ impl Display {
         if let Self::Live { bars, .. } = self {
             bars.values().for_each(ProgressBar::abandon);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::TaskState;
+
+    use super::*;
+
+    #[test]
+    fn timeout_names_the_duration_and_the_incomplete_services() {
+        let awaited = ["db", "web"]
+            .map(|name| AwaitedService { name: name.to_owned(), ..Default::default() });
+        let message = |services| {
+            timeout_message(
+                Duration::from_secs(20),
+                &awaited,
+                &RolloutStatus { services, ..Default::default() },
+            )
+        };
+        let progress = |name: &str, up| ServiceProgress {
+            name: name.to_owned(),
+            up,
+            wanted: 2,
+            state: TaskState::Running.into(),
+            ..Default::default()
+        };
+        assert_eq!(message(vec![]), "timed out after 20s waiting for db, web");
+        assert_eq!(
+            message(vec![progress("db", 2), progress("web", 1)]),
+            "timed out after 20s waiting for web (1/2 running)"
+        );
     }
 }

@@ -13,9 +13,12 @@ const ON_THE_WAY: Duration = Duration::from_millis(500);
 
 /// `5 seconds ago`, in Docker's words.
 pub(crate) fn ago(stamp: Option<&Timestamp>) -> String {
-    let Some(stamp) = stamp else { return String::new() };
-    let age = SystemTime::now().duration_since(system_time(stamp)).unwrap_or_default();
-    format!("{} ago", human(age))
+    stamp.map(|stamp| format!("{} ago", age(stamp))).unwrap_or_default()
+}
+
+/// Formats the time elapsed since `stamp` as Docker does, for example `5 seconds`.
+pub(crate) fn age(stamp: &Timestamp) -> String {
+    human(SystemTime::now().duration_since(system_time(stamp)).unwrap_or_default())
 }
 
 /// `About a minute`, `3 hours`: as Docker rounds.

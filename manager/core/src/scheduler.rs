@@ -16,6 +16,7 @@ mod node_usage;
 mod preemption;
 mod spread;
 mod task_group;
+mod volume_warning;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,7 @@ use shoal_proto::v1::TaskState;
 use shoal_proto::{NodeId, ServiceId};
 
 use crate::context::{Context, earliest};
-use crate::store::{Changes, Companion, Event, MAKES_ROOM, Object, Store, Task};
+use crate::store::{Changes, Companion, Event, Object, Store, Task};
 pub use capacity::{Room, room};
 use node_usage::Loads;
 use preemption::Preemption;
@@ -162,7 +163,8 @@ impl Pass<'_> {
                 let mut victim = (*victim).clone();
                 victim.desired = TaskState::Shutdown;
                 let (name, slot, priority) = (&task.service_name, task.slot, task.spec.priority);
-                victim.stop_reason = format!("{MAKES_ROOM} {name}.{slot} of priority {priority}");
+                victim.preempted = true;
+                victim.stop_reason = format!("preempted by {name}.{slot} of priority {priority}");
                 changes.update(context, victim);
             }
             // Nobody who is less important takes what becomes free first.
@@ -208,6 +210,8 @@ impl Pass<'_> {
         placed.status.since = Some(context.stamp());
         placed.status.message = format!("assigned to {}", load.node.spec.name);
         placed.status.error.clear();
+        placed.volume_warning =
+            volume_warning::for_placement(self.store, task, load).unwrap_or_default();
         self.used.insert(load.node.id);
         kind.placed(load);
         self.loads.add(&placed);

@@ -31,8 +31,8 @@ pub use convert::ConvertError;
 pub use events::{Origin, removed_image};
 pub use kind::{Key, Object, Only};
 pub use object::{
-    Attachment, Cluster, Companion, Container, MAKES_ROOM, Meta, Network, Node, Payload,
-    Predecessor, Revision, RevisionId, Service, ServiceMode, Slot, Stack, Task, Vip,
+    Attachment, Cluster, Companion, Container, Meta, Network, Node, Payload, Predecessor, Revision,
+    RevisionId, Service, ServiceMode, Slot, Stack, Task, Vip,
 };
 pub use unique_keys::Claim;
 

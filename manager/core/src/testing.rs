@@ -322,6 +322,8 @@ pub(crate) fn task(number: u128, service: &Service, slot: u64) -> Task {
         waiting_for: String::new(),
         generic_resources: Vec::new(),
         stop_reason: String::new(),
+        preempted: false,
+        volume_warning: String::new(),
         only_node: None,
         job_iteration: service.job.iteration,
         moving: false,

@@ -2,6 +2,8 @@
 
 use shoal_core::deploy::DeployError;
 use shoal_core::lookup::LookupError;
+use shoal_proto::StatusExt;
+use shoal_proto::v1::ErrorReason;
 use tonic::Status;
 
 use super::{networks, payloads};
@@ -10,8 +12,10 @@ use super::{networks, payloads};
 const PLACE: &str = "shoal-place";
 
 pub(super) fn not_found(error: LookupError) -> Status {
-    match error {
-        LookupError::Missing { .. } => Status::not_found(error.to_string()),
+    match &error {
+        LookupError::Missing { kind, name } => {
+            Status::not_found(error.to_string()).with_object(ErrorReason::NotFound, kind, name)
+        }
         LookupError::Ambiguous { .. } | LookupError::Several { .. } => {
             Status::invalid_argument(error.to_string())
         }
@@ -34,10 +38,12 @@ pub(super) fn not_deployed(error: DeployError) -> Status {
         | DeployError::NotReplicated { .. }
         | DeployError::Fixed { .. }
         | DeployError::OnlyRevision { .. } => Status::invalid_argument(message),
+        DeployError::Taken { name } => {
+            Status::already_exists(message).with_object(ErrorReason::NameInUse, "service", &name)
+        }
         DeployError::Port { .. }
         | DeployError::ContainerName { .. }
         | DeployError::Foreign { .. }
-        | DeployError::Taken { .. }
         | DeployError::Leaving { .. } => Status::already_exists(message),
         DeployError::ExternalNetwork { .. }
         | DeployError::ExternalVolume { .. }

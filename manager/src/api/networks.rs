@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use shoal_core::lookup;
 use shoal_core::network::{self, NetworkError};
 use shoal_core::store::Store;
+use shoal_proto::StatusExt;
 use shoal_proto::v1::{
-    CreateNetworkRequest, CreateNetworkResponse, GetNetworkResponse, HeldAddress,
+    CreateNetworkRequest, CreateNetworkResponse, ErrorReason, GetNetworkResponse, HeldAddress,
     RemoveNetworkRequest, RemoveNetworkResponse,
 };
 use tonic::Status;
@@ -20,10 +21,13 @@ pub(super) fn refused(error: NetworkError) -> Status {
         NetworkError::Name { .. } | NetworkError::Field { .. } | NetworkError::Addresses { .. } => {
             Status::invalid_argument(message)
         }
-        NetworkError::Taken { .. } => Status::already_exists(message),
-        NetworkError::OfStack { .. } | NetworkError::InUse { .. } => {
-            Status::failed_precondition(message)
+        NetworkError::Taken { name } => {
+            Status::already_exists(message).with_object(ErrorReason::NameInUse, "network", &name)
         }
+        NetworkError::InUse { name, .. } => {
+            Status::failed_precondition(message).with_object(ErrorReason::InUse, "network", &name)
+        }
+        NetworkError::OfStack { .. } => Status::failed_precondition(message),
     }
 }
 

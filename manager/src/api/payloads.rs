@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use shoal_core::payload::{self, PayloadError, PayloadUpdate};
 use shoal_core::store::{Payload, Store};
-use shoal_proto::StackId;
 use shoal_proto::v1::{
-    CreatePayloadRequest, CreatePayloadResponse, GetPayloadRequest, GetPayloadResponse,
-    PayloadKind, PayloadSummary, RemovePayloadRequest, RemovePayloadResponse, UpdatePayloadRequest,
-    UpdatePayloadResponse,
+    CreatePayloadRequest, CreatePayloadResponse, ErrorReason, GetPayloadRequest,
+    GetPayloadResponse, PayloadKind, PayloadSummary, RemovePayloadRequest, RemovePayloadResponse,
+    UpdatePayloadRequest, UpdatePayloadResponse,
 };
+use shoal_proto::{StackId, StatusExt};
 use tonic::Status;
 
 use super::Api;
@@ -23,9 +23,19 @@ pub(super) fn refused(error: PayloadError) -> Status {
         | PayloadError::Template { .. }
         | PayloadError::Login { .. }
         | PayloadError::Label { .. } => Status::invalid_argument(message),
-        PayloadError::Taken { .. } => Status::already_exists(message),
-        PayloadError::Missing { .. } => Status::not_found(message),
-        PayloadError::InUse { .. } => Status::failed_precondition(message),
+        PayloadError::Taken { kind, name } => Status::already_exists(message).with_object(
+            ErrorReason::NameInUse,
+            &kind.to_string(),
+            &name,
+        ),
+        PayloadError::Missing { kind, name } => {
+            Status::not_found(message).with_object(ErrorReason::NotFound, &kind.to_string(), &name)
+        }
+        PayloadError::InUse { kind, name, .. } => Status::failed_precondition(message).with_object(
+            ErrorReason::InUse,
+            &kind.to_string(),
+            &name,
+        ),
     }
 }
 

@@ -51,7 +51,7 @@ impl Member {
             let made = self.snapshots.make(self.applied, &self.store, &members);
             let cut = made.and_then(|()| self.node.mut_store().compact(self.applied));
             if let Err(error) = cut {
-                return answer(reply, Err(ProposeError::Storage(error.to_string())));
+                return answer(reply, Err(self.storage_error(&error)));
             }
             self.node.mut_store().offer(self.applied, members.clone());
         }

@@ -87,7 +87,7 @@ impl Driver {
                     }
                     Err(Stuck::Disk(error)) => {
                         tracing::error!(%error, "the raft log can't be written; trying again");
-                        if !self.wait_for_retry(&ProposeError::Storage(error.to_string())) {
+                        if !self.wait_for_retry(&self.member.storage_error(&error)) {
                             return;
                         }
                     }

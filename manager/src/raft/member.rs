@@ -80,6 +80,16 @@ pub struct Member {
 }
 
 impl Member {
+    /// Converts a failed log write into an error for clients that names this manager.
+    pub(super) fn storage_error(&self, error: &RaftError) -> ProposeError {
+        let id = self.node.raft.id;
+        let node = self.store.nodes().find(|node| node.raft_id.is_some_and(|own| own.get() == id));
+        ProposeError::storage(
+            &node.map_or_else(|| id.to_string(), |node| node.spec.name.clone()),
+            error,
+        )
+    }
+
     /// Opens what is in the folder.
     ///
     /// # Errors
@@ -188,13 +198,13 @@ impl Member {
                 None => break,
             };
             if let Err(error) = self.persist(&ready) {
-                self.waiting.fail_all(&ProposeError::Storage(error.to_string()));
+                self.waiting.fail_all(&self.storage_error(&error));
                 self.unwritten = Some(ready);
                 self.publish_stuck();
                 return Err(Stuck::Disk(error));
             }
             if let Err(error) = self.finish_ready(ready) {
-                self.waiting.fail_all(&ProposeError::Storage(error.to_string()));
+                self.waiting.fail_all(&self.storage_error(&error));
                 return Err(error.into());
             }
             self.step_down_when_removed();

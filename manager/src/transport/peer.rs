@@ -37,6 +37,11 @@ pub(super) async fn run(
 ) {
     let mut retry = FIRST_RETRY;
     let mut trouble = None;
+    let set_connected = |is_connected| {
+        if let Some(raft) = peers.raft() {
+            raft.set_connected(to, is_connected);
+        }
+    };
     while let Some(first) = next_message(&mut inbox, || is_stranger(to, &peers)).await {
         match peers.connect(to).await {
             Ok(channel) => {
@@ -44,7 +49,9 @@ pub(super) async fn run(
                     tracing::info!(raft.peer = to, "the manager is back");
                     trouble = None;
                 }
+                set_connected(true);
                 let refusal = stream(to, &sender, &peers, channel, first, &mut inbox).await;
+                set_connected(false);
                 if refusal.as_ref().is_some_and(is_dismissal) {
                     peers.note_dismissal(to);
                 } else {

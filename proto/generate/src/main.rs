@@ -7,8 +7,9 @@ use std::path::Path;
 
 use prost::Message as _;
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 12] = [
     "shoal/v1/ca.proto",
+    "shoal/v1/error.proto",
     "shoal/v1/types.proto",
     "shoal/v1/store.proto",
     "shoal/v1/raft.proto",

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use crate::v1::{
-    Health, NodeAvailability, NodeRole, NodeState, PayloadKind, PortProtocol, TaskState,
-    UpdateState,
+    Health, NodeAvailability, NodeCondition, NodeRole, NodeState, PayloadKind, PortProtocol,
+    TaskState, UnschedulableReason, UpdateState,
 };
 
 impl TaskState {
@@ -39,6 +39,30 @@ impl fmt::Display for TaskState {
             Self::Orphaned => "orphaned",
             Self::Remove => "remove",
         })
+    }
+}
+
+impl fmt::Display for NodeCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Unspecified => "unschedulable",
+            Self::DiskFull => "disk full",
+            Self::RaftLogUnwritable => "Raft log unwritable",
+        })
+    }
+}
+
+impl NodeCondition {
+    /// Combines the condition with human-readable details.
+    #[must_use]
+    pub fn with_message(self, message: impl Into<String>) -> UnschedulableReason {
+        UnschedulableReason { condition: self.into(), message: message.into() }
+    }
+}
+
+impl fmt::Display for UnschedulableReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.condition(), self.message)
     }
 }
 

@@ -462,6 +462,89 @@ pub mod node_ca_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Why an RPC failed. Sent in the "shoal-error-bin" metadata of the gRPC status. Clients branch on
+/// this message or on the status code, never on the status message.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ErrorInfo {
+    #[prost(enumeration = "ErrorReason", tag = "1")]
+    pub reason: i32,
+    /// Kind of the object concerned, as in the CLI: "container", "service", "volume" and so on.
+    /// Empty if the error is not about one object.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// Name or ID of the object, if known.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ErrorInfo {
+    const NAME: &'static str = "ErrorInfo";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ErrorInfo".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ErrorInfo".into()
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ErrorReason {
+    Unspecified = 0,
+    /// The object does not exist.
+    NotFound = 1,
+    /// Another object of the same kind has the name.
+    NameInUse = 2,
+    /// The object cannot be removed because it is in use.
+    InUse = 3,
+    /// The operation requires a running container.
+    NotRunning = 4,
+    /// The operation requires a container that is not paused.
+    Paused = 5,
+    /// The operation requires a manager, and the node is a worker.
+    NotManager = 6,
+    /// The manager is waiting for its unlock key.
+    ManagerLocked = 7,
+    /// The node is no longer a member of the cluster.
+    NodeRemoved = 8,
+    /// The managers have not elected a leader.
+    NoLeader = 9,
+}
+impl ErrorReason {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ERROR_REASON_UNSPECIFIED",
+            Self::NotFound => "ERROR_REASON_NOT_FOUND",
+            Self::NameInUse => "ERROR_REASON_NAME_IN_USE",
+            Self::InUse => "ERROR_REASON_IN_USE",
+            Self::NotRunning => "ERROR_REASON_NOT_RUNNING",
+            Self::Paused => "ERROR_REASON_PAUSED",
+            Self::NotManager => "ERROR_REASON_NOT_MANAGER",
+            Self::ManagerLocked => "ERROR_REASON_MANAGER_LOCKED",
+            Self::NodeRemoved => "ERROR_REASON_NODE_REMOVED",
+            Self::NoLeader => "ERROR_REASON_NO_LEADER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ERROR_REASON_UNSPECIFIED" => Some(Self::Unspecified),
+            "ERROR_REASON_NOT_FOUND" => Some(Self::NotFound),
+            "ERROR_REASON_NAME_IN_USE" => Some(Self::NameInUse),
+            "ERROR_REASON_IN_USE" => Some(Self::InUse),
+            "ERROR_REASON_NOT_RUNNING" => Some(Self::NotRunning),
+            "ERROR_REASON_PAUSED" => Some(Self::Paused),
+            "ERROR_REASON_NOT_MANAGER" => Some(Self::NotManager),
+            "ERROR_REASON_MANAGER_LOCKED" => Some(Self::ManagerLocked),
+            "ERROR_REASON_NODE_REMOVED" => Some(Self::NodeRemoved),
+            "ERROR_REASON_NO_LEADER" => Some(Self::NoLeader),
+            _ => None,
+        }
+    }
+}
 /// Kept by the store for every object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Meta {
@@ -657,10 +740,9 @@ pub struct NodeStatus {
     /// they have stayed for a while.
     #[prost(uint32, tag = "5")]
     pub losses: u32,
-    /// Why it gets no new tasks though it is ready, as its agent says: "disk full: " and
-    /// more. Empty: it may have some.
-    #[prost(string, tag = "6")]
-    pub trouble: ::prost::alloc::string::String,
+    /// Why the node accepts no new tasks although it is ready. Unset if it accepts tasks.
+    #[prost(message, optional, tag = "6")]
+    pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
     /// Published ports that do not lead to their services there.
     #[prost(message, repeated, tag = "7")]
     pub taken_ports: ::prost::alloc::vec::Vec<TakenPort>,
@@ -673,6 +755,25 @@ impl ::prost::Name for NodeStatus {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.NodeStatus".into()
+    }
+}
+/// A problem, reported by a node's agent, that keeps new tasks off the node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnschedulableReason {
+    #[prost(enumeration = "NodeCondition", tag = "1")]
+    pub condition: i32,
+    /// Human-readable details and remedy.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+}
+impl ::prost::Name for UnschedulableReason {
+    const NAME: &'static str = "UnschedulableReason";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UnschedulableReason".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UnschedulableReason".into()
     }
 }
 /// A published port of a node's that somebody else has.
@@ -2064,10 +2165,9 @@ pub struct TaskStatus {
     /// they are this task's alone until it ends.
     #[prost(message, repeated, tag = "10")]
     pub ports: ::prost::alloc::vec::Vec<PortSpec>,
-    /// Why it has nothing of what the attempt before it in its slot had written to its image's
-    /// files; empty when it has, or when there was none.
-    #[prost(string, tag = "11")]
-    pub afresh: ::prost::alloc::string::String,
+    /// The step in progress within `state`, which `message` describes.
+    #[prost(enumeration = "TaskActivity", tag = "11")]
+    pub activity: i32,
     /// Tasks that have handed their files on, one to the next, have the same: the created_version
     /// of the first. Set with container_id.
     #[prost(uint64, tag = "12")]
@@ -2176,6 +2276,13 @@ pub struct Task {
     /// A global service's: it was stopped since its node, which keeps its files, is drained or does not fit.
     #[prost(bool, tag = "23")]
     pub dormant: bool,
+    /// The scheduler stopped the task to free resources for a task of higher priority.
+    #[prost(bool, tag = "24")]
+    pub preempted: bool,
+    /// Human-readable warning, set if the task was placed away from the volumes of the previous
+    /// task in its slot.
+    #[prost(string, tag = "25")]
+    pub volume_warning: ::prost::alloc::string::String,
     /// Tasks whose namespaces or volumes it shares; given by the scheduler.
     #[prost(message, repeated, tag = "30")]
     pub companions: ::prost::alloc::vec::Vec<Companion>,
@@ -2721,6 +2828,37 @@ impl NodeRole {
         match value {
             "NODE_ROLE_WORKER" => Some(Self::Worker),
             "NODE_ROLE_MANAGER" => Some(Self::Manager),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum NodeCondition {
+    Unspecified = 0,
+    /// The filesystem of the data directory is out of space or inodes.
+    DiskFull = 1,
+    /// The node is a manager and cannot write its Raft log.
+    RaftLogUnwritable = 2,
+}
+impl NodeCondition {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "NODE_CONDITION_UNSPECIFIED",
+            Self::DiskFull => "NODE_CONDITION_DISK_FULL",
+            Self::RaftLogUnwritable => "NODE_CONDITION_RAFT_LOG_UNWRITABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NODE_CONDITION_UNSPECIFIED" => Some(Self::Unspecified),
+            "NODE_CONDITION_DISK_FULL" => Some(Self::DiskFull),
+            "NODE_CONDITION_RAFT_LOG_UNWRITABLE" => Some(Self::RaftLogUnwritable),
             _ => None,
         }
     }
@@ -3273,6 +3411,43 @@ impl Health {
             "HEALTH_STARTING" => Some(Self::Starting),
             "HEALTH_HEALTHY" => Some(Self::Healthy),
             "HEALTH_UNHEALTHY" => Some(Self::Unhealthy),
+            _ => None,
+        }
+    }
+}
+/// A potentially slow step that an agent performs before a task is running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TaskActivity {
+    None = 0,
+    PullingImage = 1,
+    AwaitingDiskSpace = 2,
+    /// An agent that restarts during this step runs the hooks again.
+    PostStartHooks = 3,
+    AwaitingHealthCheck = 4,
+}
+impl TaskActivity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "TASK_ACTIVITY_NONE",
+            Self::PullingImage => "TASK_ACTIVITY_PULLING_IMAGE",
+            Self::AwaitingDiskSpace => "TASK_ACTIVITY_AWAITING_DISK_SPACE",
+            Self::PostStartHooks => "TASK_ACTIVITY_POST_START_HOOKS",
+            Self::AwaitingHealthCheck => "TASK_ACTIVITY_AWAITING_HEALTH_CHECK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TASK_ACTIVITY_NONE" => Some(Self::None),
+            "TASK_ACTIVITY_PULLING_IMAGE" => Some(Self::PullingImage),
+            "TASK_ACTIVITY_AWAITING_DISK_SPACE" => Some(Self::AwaitingDiskSpace),
+            "TASK_ACTIVITY_POST_START_HOOKS" => Some(Self::PostStartHooks),
+            "TASK_ACTIVITY_AWAITING_HEALTH_CHECK" => Some(Self::AwaitingHealthCheck),
             _ => None,
         }
     }
@@ -9080,8 +9255,8 @@ pub struct Inventory {
     #[prost(string, repeated, tag = "1")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// See NodeStatus.
-    #[prost(string, tag = "2")]
-    pub trouble: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
     #[prost(message, repeated, tag = "3")]
     pub taken_ports: ::prost::alloc::vec::Vec<TakenPort>,
 }
@@ -9107,8 +9282,8 @@ pub struct Hello {
     #[prost(uint32, tag = "4")]
     pub protocol: u32,
     /// See NodeStatus.
-    #[prost(string, tag = "5")]
-    pub trouble: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "5")]
+    pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
 }
 impl ::prost::Name for Hello {
     const NAME: &'static str = "Hello";

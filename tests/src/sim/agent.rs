@@ -207,7 +207,7 @@ impl Agent {
                 ..NodeDescription::default()
             }),
             protocol: shoal_proto::PROTOCOL,
-            trouble: String::new(),
+            unschedulable_reason: None,
         };
         if self.may_fail && world.rng.chance(10) {
             lies::hello(&mut world.rng, &mut hello);

@@ -302,7 +302,7 @@ impl Running {
                         name: hello.node_name.clone(),
                         address: hello.advertise_address.clone(),
                         description: hello.description.clone().unwrap_or_default(),
-                        trouble: hello.trouble.clone(),
+                        unschedulable_reason: hello.unschedulable_reason.clone(),
                     };
                     let new = node::arrived(&store, old, &arrival, now);
                     if **old == new {

@@ -1,7 +1,7 @@
 //! What nodes of bad faith say, and nodes that are out of order: of themselves, and of tasks that are others'
 //! or nobody's. It harms nobody but them.
 
-use shoal_proto::v1::{Hello, Inventory, TaskStatus, TaskStatusUpdate};
+use shoal_proto::v1::{Hello, Inventory, NodeCondition, TaskStatus, TaskStatusUpdate};
 use shoal_proto::{TaskId, Timestamp};
 
 use super::Rng;
@@ -41,7 +41,10 @@ pub(super) fn status(
 pub(super) fn hello(rng: &mut Rng, hello: &mut Hello) {
     let words = ["", "node-1", "10.208.0.0/12", "0.0.0.0/0", "::/999", "host-1", "\0", "data"];
     let mut any = || words[rng.below(words.len() as u64) as usize].to_owned();
-    (hello.node_name, hello.advertise_address, hello.trouble) = (any(), any(), any());
+    (hello.node_name, hello.advertise_address) = (any(), any());
+    let message = any();
+    hello.unschedulable_reason =
+        (!message.is_empty()).then(|| NodeCondition::Unspecified.with_message(message));
     if let Some(description) = &mut hello.description {
         description.host_routes = vec![any(), any()];
         description.trusted_roots = vec![any()];
@@ -53,6 +56,7 @@ pub(super) fn hello(rng: &mut Rng, hello: &mut Hello) {
 /// The same while a session lasts.
 pub(super) fn inventory(rng: &mut Rng) -> Inventory {
     let volumes = (0..rng.below(4)).map(|number| format!("volume-{number}")).collect();
-    let trouble = if rng.chance(50) { "disk full: not really" } else { "" }.to_owned();
-    Inventory { volumes, trouble, ..Inventory::default() }
+    let unschedulable_reason =
+        rng.chance(50).then(|| NodeCondition::DiskFull.with_message("not really"));
+    Inventory { volumes, unschedulable_reason, ..Inventory::default() }
 }

@@ -78,7 +78,6 @@ pub(super) struct Description {
     pub(super) diff_id: Digest,
     pub(super) size: u64,
     pub(super) blob: LayerBlob,
-    #[serde(default)]
     pub(super) is_made: bool,
 }
 

@@ -12,7 +12,7 @@ use shoal_runtime::{ContainerState, Namespace, RuntimeError};
 use super::images;
 use super::mounts::{provide_volumes, rootfs};
 use super::runtime_request::{self, Wanted};
-use crate::engine::node::Node;
+use crate::engine::node::{Node, disk};
 
 /// Why it does not run; nothing has been taken apart yet.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +63,13 @@ pub(crate) async fn start<T>(
     let request = request.map_err(StartError::Setup)?;
     let args = request.spec.process().as_ref().and_then(|process| process.args().clone());
     let (runtime, id) = (node.runtime.clone(), wanted.id.to_owned());
-    let created = blocking(move || runtime.create(&id, request)).await?;
+    let created = blocking(move || runtime.create(&id, request)).await;
+    let created = created.map_err(|error| match error.into() {
+        StartError::Setup(message) => {
+            StartError::Setup(disk::explain_failure(&node.data_dir, message))
+        }
+        error @ StartError::Exec { .. } => error,
+    })?;
     if wanted.place.namespaces.network == Namespace::Private {
         let attached = attach(node, wanted.id, spec, &created.netns.path(), interfaces).await;
         attached.map_err(|error| StartError::Setup(error.to_string()))?;

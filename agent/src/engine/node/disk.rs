@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
 use shoal_proto::ByteSize;
+use shoal_proto::v1::{NodeCondition, UnschedulableReason};
 
 use super::Node;
 use crate::cluster::role::OwnRole;
@@ -24,22 +25,21 @@ pub(crate) async fn watch(node: &Node, role: &OwnRole) {
     let mut check = tokio::time::interval(CHECK);
     loop {
         check.tick().await;
-        let was_full = !node.trouble.borrow().is_empty();
+        let was_full = node.unschedulable_reason.borrow().is_some();
         let now = match role.has_stuck_log() {
-            true => Some(format!(
-                "log not written: the managers' log in {} can't be written; free space or repair the disk",
+            true => Some(NodeCondition::RaftLogUnwritable.with_message(format!(
+                "cannot write to {}; free space or repair the disk",
                 node.data_dir.display()
-            )),
+            ))),
             false => full(&node.data_dir, if was_full { ROOM } else { FULL }),
         };
-        let now = now.unwrap_or_default();
-        node.trouble.send_if_modified(|before| {
+        node.unschedulable_reason.send_if_modified(|before| {
             // How much is left exactly is no news.
-            let is_news = before.is_empty() != now.is_empty();
+            let is_news = before.is_some() != now.is_some();
             if is_news {
-                match now.as_str() {
-                    "" => tracing::info!("the disk takes what is written again"),
-                    now => tracing::error!(trouble = now, "this node takes no new tasks"),
+                match &now {
+                    None => tracing::info!("the disk takes what is written again"),
+                    Some(reason) => tracing::error!(%reason, "this node takes no new tasks"),
                 }
                 *before = now;
             }
@@ -60,19 +60,32 @@ pub(crate) async fn keep_room(node: &Node) {
     }
 }
 
+/// Adds the state of the data directory to an error message if its disk is full.
+///
+/// `ENOSPC` during container setup names a path in the container, which does not identify the disk.
+pub(crate) fn explain_failure(data_dir: &Path, message: String) -> String {
+    match full(data_dir, FULL) {
+        Some(reason) => format!("{message} ({reason})"),
+        None => message,
+    }
+}
+
 /// Why nothing more fits on the folder's disk; none when `least` bytes and their share of files do, or when nobody
 /// can tell.
-fn full(dir: &Path, least: u64) -> Option<String> {
+fn full(dir: &Path, least: u64) -> Option<UnschedulableReason> {
     let disk = statvfs(dir).ok()?;
     let free = disk.blocks_available() * disk.fragment_size();
     let dir = dir.display();
     if free < least {
         let (free, all) = (ByteSize(free), ByteSize(disk.blocks() * disk.fragment_size()));
-        return Some(format!("disk full: {free} of {all} are free in {dir}; free some space"));
+        let message = format!("{free} of {all} free in {dir}; free some space");
+        return Some(NodeCondition::DiskFull.with_message(message));
     }
     // Some file systems have no bound, and say 0 of 0.
     (disk.files() > 0 && disk.files_available() < least / BYTES_PER_FILE).then(|| {
-        format!("disk full: {dir} takes only {} more files; remove some", disk.files_available())
+        let inodes = disk.files_available();
+        NodeCondition::DiskFull
+            .with_message(format!("{inodes} inodes free in {dir}; remove some files"))
     })
 }
 
@@ -84,7 +97,7 @@ mod tests {
     fn a_disk_with_less_than_asked_for_is_full() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(full(dir.path(), 0), None);
-        let words = full(dir.path(), u64::MAX).unwrap();
+        let words = full(dir.path(), u64::MAX).unwrap().to_string();
         assert!(words.starts_with("disk full: ") && words.contains("free some space"), "{words}");
         assert_eq!(full(&dir.path().join("missing"), u64::MAX), None);
     }

@@ -15,7 +15,7 @@ const MOST_AT_ONCE: usize = 1 << 20;
 
 /// Leaves of a status's texts what is worth keeping and sending.
 pub(crate) fn shorten(status: &mut TaskStatus) {
-    for text in [&mut status.message, &mut status.error, &mut status.afresh] {
+    for text in [&mut status.message, &mut status.error] {
         if let Some((end, _)) = text.char_indices().nth(LONGEST_TEXT) {
             *text = text[..end].to_owned();
         }

@@ -19,8 +19,7 @@ const NO_LINEAGE: u64 = 0;
 pub(super) struct Inheritance {
     /// As [`TaskStatus::lineage`].
     pub(super) lineage: u64,
-    /// Why there is no writable layer to go on with where there could have been one.
-    pub(super) afresh: &'static str,
+
     /// As [`TaskStatus::has_anonymous_volumes`].
     pub(super) has_anonymous_volumes: bool,
     /// A task before it has run with such volumes here.
@@ -71,10 +70,8 @@ pub(super) async fn take_over(
         mounts.iter().any(|one| one.r#type() == MountType::Volume && one.source.is_empty());
     set_aside(node, task, mounts).await?;
     let mut goes_on = false;
-    let mut had_layer = false;
     for older in &ended {
         let files = |error| format!("the files of {}: {error}", older.task_id);
-        had_layer |= node.images.snapshot(&older.task_id).await.map_err(files)?.is_some();
         if older.same_spec && !goes_on {
             goes_on = node
                 .images
@@ -85,26 +82,9 @@ pub(super) async fn take_over(
         // Of another spec or image, or older still.
         container::remove_layer(node, &older.task_id).await.map_err(files)?;
     }
-    let last = beside.or(lineage.and(ended.first().copied())).or(task.predecessors.first());
-    let afresh = match last {
-        _ if goes_on => "",
-        None => "",
-        Some(last) if node.statuses.status(&last.task_id).is_none() => {
-            "new files: the ones before are on another node"
-        }
-        Some(last) if !last.same_spec => "new files: the spec is another",
-        Some(_) if beside.is_some() => "new files: the task before runs still",
-        Some(_) if had_layer => "new files: the image is another",
-        Some(_) => "new files: the ones before are gone",
-    };
     let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
     let were_volumes_used = here.iter().any(|(_, status)| status.has_anonymous_volumes);
-    Ok(Inheritance {
-        lineage: lineage.unwrap_or(own),
-        afresh,
-        has_anonymous_volumes,
-        were_volumes_used,
-    })
+    Ok(Inheritance { lineage: lineage.unwrap_or(own), has_anonymous_volumes, were_volumes_used })
 }
 
 /// Marks the volumes that a task only keeps for a rollback: its own spec and image have no place for them.

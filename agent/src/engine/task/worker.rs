@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use nix::sys::signal::Signal;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{ContainerSpec, Health, Network, Task, TaskState, TaskStatus};
+use shoal_proto::v1::{ContainerSpec, Health, Network, Task, TaskActivity, TaskState, TaskStatus};
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -17,8 +17,6 @@ use super::{assignments, cleanup, container, fencing, orphaned, storage_reuse};
 use crate::engine::container::{UNKNOWN_END, health, hook};
 use crate::engine::node::{Node, shorten};
 
-/// What a task says while its hooks run.
-const HOOKS: &str = "runs its post_start hooks";
 /// For the managers to hear that a job was done while this node was out of their reach.
 const HEARD: Duration = Duration::from_secs(30);
 
@@ -78,18 +76,40 @@ struct Worker {
 
 impl Worker {
     fn report(&mut self, state: TaskState, message: impl Into<String>) {
-        self.report_since(SystemTime::now(), state, message);
+        self.report_activity(state, TaskActivity::None, message);
     }
 
-    fn report_since(&mut self, at: SystemTime, state: TaskState, message: impl Into<String>) {
+    fn report_activity(
+        &mut self,
+        state: TaskState,
+        activity: TaskActivity,
+        message: impl Into<String>,
+    ) {
+        self.report_since(SystemTime::now(), state, activity, message);
+    }
+
+    fn report_since(
+        &mut self,
+        at: SystemTime,
+        state: TaskState,
+        activity: TaskActivity,
+        message: impl Into<String>,
+    ) {
         let from = self.status.state();
-        self.set(at, state, message);
+        self.set(at, state, activity, message);
         self.log(from);
         self.publish();
     }
 
-    fn set(&mut self, since: SystemTime, state: TaskState, message: impl Into<String>) {
+    fn set(
+        &mut self,
+        since: SystemTime,
+        state: TaskState,
+        activity: TaskActivity,
+        message: impl Into<String>,
+    ) {
         self.status.set_state(state);
+        self.status.set_activity(activity);
         self.status.since = Some(timestamp(since));
         self.status.message = message.into();
     }
@@ -148,7 +168,11 @@ impl Worker {
         self.report(TaskState::Accepted, "accepted");
         let image = self.spec().image;
         let shown = image_name::without_digest(&image);
-        self.report(TaskState::Preparing, format!("preparing image {shown}"));
+        self.report_activity(
+            TaskState::Preparing,
+            TaskActivity::PullingImage,
+            format!("pulling image {shown}"),
+        );
         let mut desired = self.desired.clone();
         let prepared = tokio::select! {
             prepared = container::prepare(&self.node, &self.task) => prepared?,
@@ -180,7 +204,6 @@ impl Worker {
         let taken_over = storage_reuse::take_over(&self.node, &self.task, &prepared).await;
         let inherited = taken_over.map_err(Refusal::Rejected)?;
         // From here on the files are this one's, whatever becomes of it.
-        self.status.afresh = inherited.afresh.to_owned();
         self.status.lineage = inherited.lineage;
         self.status.has_anonymous_volumes = inherited.has_anonymous_volumes;
         self.status.container_id.clone_from(&self.task.id);
@@ -202,7 +225,11 @@ impl Worker {
         if self.node.statuses.is_on_disk() {
             return Ok(());
         }
-        self.report(self.status.state(), "waits for room on the node's disk");
+        self.report_activity(
+            self.status.state(),
+            TaskActivity::AwaitingDiskSpace,
+            "waits for room on the node's disk",
+        );
         let mut desired = self.desired.clone();
         tokio::select! {
             () = self.node.statuses.until_on_disk() => Ok(()),
@@ -217,7 +244,11 @@ impl Worker {
         if hooks.is_empty() {
             return Ok(None);
         }
-        self.report(TaskState::Starting, HOOKS);
+        self.report_activity(
+            TaskState::Starting,
+            TaskActivity::PostStartHooks,
+            "executing post_start hooks",
+        );
         let mut desired = self.desired.clone();
         let done = tokio::select! {
             done = hook::run(&self.node, &self.task.id, "post_start", &hooks, None) => Some(done),
@@ -258,7 +289,7 @@ impl Worker {
                     tracing::warn!(task.id = self.task.id, %error, "a port of a running task");
                 }
                 // How far they had come nobody knows.
-                let is_cut_off = self.status.message == HOOKS;
+                let is_cut_off = self.status.activity() == TaskActivity::PostStartHooks;
                 if is_cut_off && let Some(end) = self.post_start().await? {
                     return Ok(end);
                 }
@@ -298,11 +329,18 @@ impl Worker {
         match &check {
             // An agent before this one has seen it come up: it has been running since then.
             _ if self.status.state() == TaskState::Running => self.publish(),
-            None => self.report_since(started_at, TaskState::Running, "running"),
+            None => {
+                self.report_since(started_at, TaskState::Running, TaskActivity::None, "running")
+            }
             Some(_) => {
                 self.status.set_health(Health::Starting);
                 let message = "waits for its first health check";
-                self.report_since(started_at, TaskState::Starting, message);
+                self.report_since(
+                    started_at,
+                    TaskState::Starting,
+                    TaskActivity::AwaitingHealthCheck,
+                    message,
+                );
             }
         }
         let node = self.node.clone();
@@ -415,7 +453,7 @@ impl Worker {
         };
         self.status.error = error;
         shorten(&mut self.status);
-        self.set(SystemTime::now(), state, message);
+        self.set(SystemTime::now(), state, TaskActivity::None, message);
         self.keep();
         cleanup::release_run(&self.node, &self.task.id).await;
         let desired = *self.desired.borrow();

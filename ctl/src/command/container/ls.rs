@@ -83,7 +83,7 @@ fn is_up(container: &ContainerSummary) -> bool {
 /// `Up 5 minutes (healthy)`, as Docker words it.
 fn status(state: &ContainerStateInfo) -> String {
     let since = |stamp: &Option<shoal_proto::Timestamp>| time::ago(stamp.as_ref());
-    let up = || since(&state.started_at).trim_end_matches(" ago").to_owned();
+    let up = || state.started_at.as_ref().map(time::age).unwrap_or_default();
     match state.status() {
         ContainerStatus::Created => "Created".to_owned(),
         ContainerStatus::Running => match state.health() {

@@ -22,7 +22,10 @@ pub(super) fn page(node: &Node) -> String {
     page.section("Status", |page| {
         page.field("State", status.state());
         page.field("Message", &status.message);
-        page.field("Trouble", &status.trouble);
+        page.field(
+            "Trouble",
+            status.unschedulable_reason.as_ref().map(ToString::to_string).unwrap_or_default(),
+        );
         page.field("Availability", spec.availability());
         page.field("Address", &status.address);
     });

@@ -1,12 +1,14 @@
 //! `ctl service history`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use clap::Args;
 use serde_json::Value;
 use shoal_proto::api::json;
-use shoal_proto::v1::{GetServiceRequest, ServiceRevision, ServiceSpec};
+use shoal_proto::v1::{
+    GetServiceRequest, PayloadKind, PayloadReference, ServiceRevision, ServiceSpec,
+};
 
 use crate::client::Client;
 use crate::command::Listing;
@@ -94,14 +96,47 @@ fn image(name: String, whole: bool) -> String {
 
 /// The fields that differ, as JSON has them; what is of tasks and containers without their paths.
 fn changes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let (mut old, mut new) = (old.clone(), new.clone());
+    let payloads = payload_changes(&take_payloads(&mut old), &take_payloads(&mut new));
     let mut paths = Vec::new();
-    differ("", &json::value(old), &json::value(new), &mut paths);
+    differ("", &json::value(&old), &json::value(&new), &mut paths);
     paths.retain(|path| path != REPLICAS);
     let short = |path: String| match path.strip_prefix("task.") {
         Some(rest) => rest.strip_prefix("container.").unwrap_or(rest).to_owned(),
         None => path,
     };
-    paths.into_iter().map(short).collect()
+    paths.into_iter().map(short).chain(payloads).collect()
+}
+
+/// Payload references, grouped by the name under which the user knows them.
+type Payloads = BTreeMap<String, Vec<PayloadReference>>;
+
+/// Removes the secrets, configs and project files from `spec` and returns them.
+fn take_payloads(spec: &mut ServiceSpec) -> Payloads {
+    let container = spec.task.as_mut().and_then(|task| task.container.as_mut());
+    let mut payloads = Payloads::new();
+    for payload in container.into_iter().flat_map(|container| container.payloads.drain(..)) {
+        let name = match payload.kind() {
+            // Project files are named by their digest, so show the mount point's file name.
+            PayloadKind::Files => {
+                payload.target.rsplit('/').find(|part| !part.is_empty()).unwrap_or("/").to_owned()
+            }
+            kind => format!("{kind} {}", payload.name),
+        };
+        payloads.entry(name).or_default().push(payload);
+    }
+    payloads
+}
+
+/// Describes each difference, for example `nginx.conf changed` or `secret token added`.
+fn payload_changes(old: &Payloads, new: &Payloads) -> Vec<String> {
+    let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    let describe = |name: &String| match (old.get(name), new.get(name)) {
+        (None, _) => Some(format!("{name} added")),
+        (_, None) => Some(format!("{name} removed")),
+        (old, new) => (old != new).then(|| format!("{name} changed")),
+    };
+    names.into_iter().filter_map(describe).collect()
 }
 
 fn differ(path: &str, old: &Value, new: &Value, paths: &mut Vec<String>) {
@@ -151,5 +186,27 @@ mod tests {
         after.labels.insert("team".to_owned(), "a".to_owned());
         let names = changes(&before, &after);
         assert_eq!(names, ["labels", "image", "limits.memoryBytes"]);
+    }
+
+    #[test]
+    fn changed_payloads_are_listed_by_name() {
+        let with = |kind: PayloadKind, name: &str| {
+            let mut spec = spec("web:1", 0, 1);
+            let container = spec.task.get_or_insert_default().container.get_or_insert_default();
+            container.payloads.push(PayloadReference {
+                kind: kind.into(),
+                name: name.to_owned(),
+                target: "/etc/nginx.conf".to_owned(),
+                ..PayloadReference::default()
+            });
+            spec
+        };
+        let before = with(PayloadKind::Files, "1a");
+        assert!(changes(&before, &before).is_empty());
+        assert_eq!(changes(&before, &with(PayloadKind::Files, "2b")), ["nginx.conf changed"]);
+        assert_eq!(
+            changes(&before, &with(PayloadKind::Config, "site")),
+            ["config site added", "nginx.conf removed"]
+        );
     }
 }

@@ -59,7 +59,7 @@ pub fn status(task: &Task, report: TaskStatus, now: SystemTime) -> Option<TaskSt
         since,
         message: cut(&report.message, LONGEST_TEXT),
         error: cut(&report.error, LONGEST_TEXT),
-        afresh: cut(&report.afresh, LONGEST_TEXT),
+        activity: report.activity().into(),
         container_id: cut(&report.container_id, LONGEST_TEXT),
         health: Health::try_from(report.health).unwrap_or(Health::None).into(),
         ports,

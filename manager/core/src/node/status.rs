@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{Inventory, NodeDescription, NodeState, TakenPort};
+use shoal_proto::v1::{Inventory, NodeDescription, NodeState, TakenPort, UnschedulableReason};
 
 use crate::context::Context;
 use crate::dispatch::status_validation::{
@@ -31,8 +31,13 @@ pub struct Arrival {
     pub address: String,
     /// Its host.
     pub description: NodeDescription,
-    /// Why it can have no new tasks; empty when it can.
-    pub trouble: String,
+    /// Why the node accepts no new tasks, or `None` if it accepts them.
+    pub unschedulable_reason: Option<UnschedulableReason>,
+}
+
+/// Limits the length of a reason reported by an agent and normalizes an unknown condition.
+fn sanitize(reason: &UnschedulableReason) -> UnschedulableReason {
+    reason.condition().with_message(cut(&reason.message, LONGEST_TEXT))
 }
 
 /// States how a node is now, where that differs.
@@ -64,7 +69,7 @@ pub fn arrived(store: &Store, node: &Node, arrival: &Arrival, now: SystemTime) -
     node.description.clone_from(&arrival.description);
     node.status.address.clone_from(&arrival.address);
     node.status.message.clear();
-    node.status.trouble = cut(&arrival.trouble, LONGEST_TEXT);
+    node.status.unschedulable_reason = arrival.unschedulable_reason.as_ref().map(sanitize);
     if node.status.state() != NodeState::Ready {
         node.status.set_state(NodeState::Ready);
         node.status.changed_at = Some(timestamp(now));
@@ -79,7 +84,7 @@ pub fn arrived(store: &Store, node: &Node, arrival: &Arrival, now: SystemTime) -
 pub fn with_inventory(node: &Node, said: &Inventory) -> Result<Option<Node>, ObservedError> {
     let mut new = node.clone();
     new.description.volumes.clone_from(&said.volumes);
-    new.status.trouble = cut(&said.trouble, LONGEST_TEXT);
+    new.status.unschedulable_reason = said.unschedulable_reason.as_ref().map(sanitize);
     let port =
         |one: &TakenPort| TakenPort { holder: cut(&one.holder, LONGEST_NAME), ..one.clone() };
     new.status.taken_ports = said.taken_ports.iter().take(MOST_PORTS).map(port).collect();
@@ -106,7 +111,7 @@ pub fn lost(node: &Node, now: SystemTime) -> Node {
     node.status.losses = if forgiven { 1 } else { node.status.losses.saturating_add(1) };
     node.status.set_state(NodeState::Down);
     node.status.message = "its agent has not been heard of".to_owned();
-    node.status.trouble.clear();
+    node.status.unschedulable_reason = None;
     node.status.taken_ports.clear();
     node.status.changed_at = Some(timestamp(now));
     node
@@ -168,11 +173,14 @@ mod tests {
         let taken = TakenPort { port: 8080, holder: "x".repeat(1000), ..TakenPort::default() };
         let said = Inventory {
             volumes: vec!["data".to_owned()],
-            trouble: "disk full: 0".to_owned(),
+            unschedulable_reason: Some(shoal_proto::v1::NodeCondition::DiskFull.with_message("0")),
             taken_ports: vec![taken; 1000],
         };
         let new = with_inventory(&node(1), &said).unwrap().unwrap();
-        assert_eq!((&new.description.volumes, &new.status.trouble), (&said.volumes, &said.trouble));
+        assert_eq!(
+            (&new.description.volumes, &new.status.unschedulable_reason),
+            (&said.volumes, &said.unschedulable_reason)
+        );
         let kept = &new.status.taken_ports;
         assert_eq!((kept.len(), kept[0].holder.len()), (MOST_PORTS, LONGEST_NAME));
         assert!(lost(&new, at(0)).status.taken_ports.is_empty(), "nobody knows any more");

@@ -452,7 +452,7 @@ impl SlotPass<'_> {
         blocker.map(|other| match self.lost(other) {
             Lost::Until(_) => fencing::words(self.pass.store, other),
             Lost::No | Lost::Gone => {
-                format!("waits for {}.{} to make room", other.service_name, other.slot)
+                format!("waiting for the old {}.{} to stop", other.service_name, other.slot)
             }
         })
     }

@@ -38,6 +38,8 @@ pub(super) fn task(
         waiting_for: String::new(),
         generic_resources: Vec::new(),
         stop_reason: String::new(),
+        preempted: false,
+        volume_warning: String::new(),
         only_node: None,
         job_iteration: service.job.iteration,
         moving: false,

@@ -97,7 +97,7 @@ impl<'a> Places<'a> {
             node.status.state() == NodeState::Ready
                 && node.spec.availability() == NodeAvailability::Active
                 && unsteady_until(node, now).is_none()
-                && node.trouble().is_none()
+                && node.condition().is_none()
                 && rules.broken(node).is_none()
         };
         let nodes = store.nodes().filter(fits);

@@ -116,7 +116,7 @@ fn doubled(first: Duration, times: u32) -> Duration {
 /// after the other; none: at once. Whatever makes them go, it does not happen without a pause.
 pub(super) fn brake(tasks: &[&Arc<Task>], now: SystemTime) -> Option<SystemTime> {
     let is_of_series = |task: &&&Arc<Task>| {
-        task.makes_room() && apart(now, system_time(&task.meta.created_at)) < LATELY
+        task.preempted && apart(now, system_time(&task.meta.created_at)) < LATELY
     };
     let times = tasks.iter().rev().take_while(is_of_series).count();
     let again = u32::try_from(times).unwrap_or(u32::MAX).checked_sub(2)?;
@@ -138,7 +138,7 @@ pub(super) fn hold(task: &mut Task, last: Option<&Task>, until: SystemTime) {
     let clock = jiff::Timestamp::try_from(until);
     let clock = clock.map(|at| at.strftime("%H:%M:%S").to_string()).unwrap_or_default();
     let after = match (last, task.failures) {
-        (Some(last), _) if last.makes_room() => " after it made room for others".to_owned(),
+        (Some(last), _) if last.preempted => " after it made room for others".to_owned(),
         (Some(last), ends) if last.state() == TaskState::Complete => match ends {
             MAX_ENDS.. => format!(": {}", ended_well(ends)),
             _ => String::new(),

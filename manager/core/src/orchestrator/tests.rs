@@ -165,7 +165,7 @@ fn a_slot_is_not_filled_again_before_its_last_task_is_gone() {
         ("scale 2", "1:new 2:new"),
         ("agents", "1:running 2:running"),
         ("scale 1", "1:running 2:running/remove"),
-        ("scale 2", "1:running 2:running/remove 2:new/ready (waits for web.2 to make room)"),
+        ("scale 2", "1:running 2:running/remove 2:new/ready (waiting for the old web.2 to stop)"),
         ("agents", "1:running 2:ready"),
         ("agents", "1:running 2:running"),
     ]);
@@ -187,12 +187,15 @@ fn an_update_goes_slot_by_slot_and_stops_a_task_when_the_next_is_ready() {
     play(&[
         ("scale 2", "1:new 2:new"),
         ("agents", "1:running 2:running"),
-        ("update", "1:running 1:new/ready (waits for web.1 to make room) 2:running"),
-        ("agents", "1:running/shutdown 1:ready/ready (waits for web.1 to make room) 2:running"),
+        ("update", "1:running 1:new/ready (waiting for the old web.1 to stop) 2:running"),
+        (
+            "agents",
+            "1:running/shutdown 1:ready/ready (waiting for the old web.1 to stop) 2:running",
+        ),
         ("agents", "1:shutdown/shutdown 1:ready 2:running"),
         (
             "agents",
-            "1:shutdown/shutdown 1:running 2:running 2:new/ready (waits for web.2 to make room)",
+            "1:shutdown/shutdown 1:running 2:running 2:new/ready (waiting for the old web.2 to stop)",
         ),
     ]);
 }
@@ -202,11 +205,11 @@ fn a_rejected_update_costs_no_running_task_and_is_tried_again() {
     play(&[
         ("scale 2", "1:new 2:new"),
         ("agents", "1:running 2:running"),
-        ("update", "1:running 1:new/ready (waits for web.1 to make room) 2:running"),
-        ("place", "1:running 1:assigned/ready (waits for web.1 to make room) 2:running"),
+        ("update", "1:running 1:new/ready (waiting for the old web.1 to stop) 2:running"),
+        ("place", "1:running 1:assigned/ready (waiting for the old web.1 to stop) 2:running"),
         (
             "rejected web.1",
-            "1:running 1:rejected/shutdown 1:new/ready (waits for web.1 to make room) 2:running",
+            "1:running 1:rejected/shutdown 1:new/ready (waiting for the old web.1 to stop) 2:running",
         ),
     ]);
 }

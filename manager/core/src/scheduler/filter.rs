@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{NodeAvailability, NodeState};
+use shoal_proto::v1::{NodeAvailability, NodeCondition, NodeState};
 
 use super::node_usage::{Amounts, NodeLoad};
 use super::task_group::{HandedOver, Kind};
@@ -14,7 +14,7 @@ use crate::store::Task;
 pub(super) enum Refusal {
     Down,
     NotActive(&'static str),
-    Trouble(String),
+    Trouble(NodeCondition),
     Platform,
     Cpu,
     Memory,
@@ -104,7 +104,7 @@ pub(super) fn standing(
 ) -> Option<Refusal> {
     ready(load)
         .or_else(|| available(load))
-        .or_else(|| load.node.trouble().map(|what| Refusal::Trouble(what.to_owned())))
+        .or_else(|| load.node.condition().map(Refusal::Trouble))
         .or_else(|| rules(kind, load))
         .or_else(|| companion(kind, load))
         .or_else(|| volume(kind, task, load))

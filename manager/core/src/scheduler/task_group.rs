@@ -197,7 +197,7 @@ impl Kind {
             // Other preferences are not worth a volume, nor is a refusal: any login can take a port.
             let may_leave = !last.status.has_anonymous_volumes;
             let is_placed_anew = may_leave && last.spec.placement != task.spec.placement;
-            if last.moving || last.makes_room() || is_placed_anew {
+            if last.moving || last.preempted || is_placed_anew {
                 return None;
             }
             let index = loads.index_of(last.node?)?;
@@ -215,8 +215,8 @@ impl Kind {
     pub(super) fn waits_for_home(&self, store: &Store, task: &Task) -> Option<String> {
         let last = store.task(task.predecessors.first()?.task)?;
         let node = store.node(last.node?)?;
-        let (name, trouble) = (&node.spec.name, node.trouble()?);
-        let is_bound = last.status.has_anonymous_volumes && !last.moving && !last.makes_room();
+        let (name, trouble) = (&node.spec.name, node.condition()?);
+        let is_bound = last.status.has_anonymous_volumes && !last.moving && !last.preempted;
         let is_in_service = node.status.state() == NodeState::Ready
             && node.spec.availability() == NodeAvailability::Active;
         let may_stay = task.only_node.is_none() && self.rules.broken(node).is_none();

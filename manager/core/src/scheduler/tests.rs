@@ -64,7 +64,9 @@ fn every_rule_refuses_with_its_reason() {
         ("1 is paused", |node, _| node.spec.set_availability(NodeAvailability::Pause)),
         ("1 is drained", |node, _| node.spec.set_availability(NodeAvailability::Drain)),
         ("1 is in trouble (disk full)", |node, _| {
-            node.status.trouble = "disk full: 1KiB of 1GiB are free".to_owned();
+            node.status.unschedulable_reason = Some(
+                shoal_proto::v1::NodeCondition::DiskFull.with_message("1KiB of 1GiB are free"),
+            );
         }),
         ("1 lacks cpu", |_, task| reserve(task, 4_000_000_001, 0)),
         ("1 lacks memory", |_, task| reserve(task, 4_000_000_000, 4 * GIB + 1)),
@@ -413,7 +415,8 @@ fn the_next_attempt_goes_where_the_last_has_left_its_files() {
         let with_full_disk = |availability| {
             place(&|cluster, failed, _| {
                 let mut full = node(2);
-                full.status.trouble = "disk full".to_owned();
+                full.status.unschedulable_reason =
+                    Some(shoal_proto::v1::NodeCondition::DiskFull.with_message(""));
                 full.spec.set_availability(availability);
                 cluster.put(full);
                 failed.status.has_anonymous_volumes = has_volumes;
@@ -430,4 +433,43 @@ fn the_next_attempt_goes_where_the_last_has_left_its_files() {
         });
         assert_eq!(with_a_further_rule == Some(2), has_volumes);
     }
+}
+
+#[test]
+fn moved_task_warns_only_if_it_leaves_volumes_behind() {
+    use shoal_proto::v1::{Mount, MountType};
+
+    let warning = |previous_node, volume: Option<&str>, has_anonymous_volumes| {
+        let (web, mut cluster) = (service(1, "web", 1), Cluster::default());
+        cluster.put(node(1));
+        let mut down = node(2);
+        down.spec.name = "n2".to_owned();
+        down.status.set_state(NodeState::Down);
+        cluster.put(down);
+        let mut previous = placed(task(1, &web, 1), previous_node, TaskState::Failed);
+        previous.status.container_id = previous.id.to_string();
+        previous.status.has_anonymous_volumes = has_anonymous_volumes;
+        let mount = volume.map(|name| Mount {
+            r#type: MountType::Volume.into(),
+            source: name.to_owned(),
+            ..Mount::default()
+        });
+        Arc::make_mut(&mut previous.spec).container.get_or_insert_default().mounts.extend(mount);
+        let next = Task { spec: Arc::clone(&previous.spec), ..after(2, &web, &previous) };
+        cluster.put(previous);
+        cluster.put(next);
+        schedule(&mut cluster);
+        assert!(cluster.task(2).node.is_some());
+        cluster.task(2).volume_warning.clone()
+    };
+    assert_eq!(warning(1, Some("data"), true), "");
+    assert_eq!(warning(2, None, false), "");
+    assert_eq!(
+        warning(2, Some("data"), false),
+        "started with an empty volume data; the previous data is on n2"
+    );
+    assert_eq!(
+        warning(2, None, true),
+        "started with empty anonymous volumes; the previous data is on n2"
+    );
 }

@@ -13,9 +13,9 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::net::dual_stack::Pairs;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    ClusterState, GenericResource, JobStatus, NodeDescription, NodeRole, NodeSpec, NodeStatus,
-    PayloadKind, PayloadSpec, PortSpec, ServiceSpec, StackSpec, TaskSpec, TaskState, TaskStatus,
-    UpdateState, UpdateStatus,
+    ClusterState, GenericResource, JobStatus, NodeCondition, NodeDescription, NodeRole, NodeSpec,
+    NodeStatus, PayloadKind, PayloadSpec, PortSpec, ServiceSpec, StackSpec, TaskActivity, TaskSpec,
+    TaskState, TaskStatus, UpdateState, UpdateStatus,
 };
 use shoal_proto::{
     ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, Timestamp,
@@ -63,11 +63,10 @@ impl Node {
         if is_plain && !name.starts_with('-') { name.clone() } else { self.id.to_string() }
     }
 
-    /// Why it gets no new tasks though it is ready, in a word or two; none when it may have some.
+    /// Returns the condition that keeps new tasks off this node, if any.
     #[must_use]
-    pub fn trouble(&self) -> Option<&str> {
-        let what = self.status.trouble.split(':').next();
-        what.filter(|what| !what.is_empty())
+    pub fn condition(&self) -> Option<NodeCondition> {
+        self.status.unschedulable_reason.as_ref().map(|reason| reason.condition())
     }
 
     /// What it is now: one that is made a worker is a manager until the others have let it go, or
@@ -295,9 +294,6 @@ pub struct Attachment {
     pub aliases: Vec<String>,
 }
 
-/// How the reason begins for which a task is stopped that makes room for a more important one.
-pub const MAKES_ROOM: &str = "makes room for";
-
 /// One attempt to run one container. It never moves and never restarts.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Task {
@@ -335,6 +331,10 @@ pub struct Task {
     pub generic_resources: Vec<GenericResource>,
     /// Why the managers want it to end.
     pub stop_reason: String,
+    /// Whether the scheduler stopped the task to free resources for a task of higher priority.
+    pub preempted: bool,
+    /// Warning for the operator if the task was placed away from its slot's volumes.
+    pub volume_warning: String,
     /// The only node that it may go to.
     pub only_node: Option<NodeId>,
     /// A job's: which run it is of.
@@ -423,14 +423,12 @@ impl Task {
     /// one before.
     #[must_use]
     pub fn says(&self) -> &str {
+        // The previous task is only stopped after the pull, so the pull is the real delay.
+        if self.status.activity() == TaskActivity::PullingImage {
+            return &self.status.message;
+        }
         let words = [&self.status.error, &self.waiting_for, &self.status.message];
         words.into_iter().find(|words| !words.is_empty()).map_or("", String::as_str)
-    }
-
-    /// It was told to stop so that a more important one finds room.
-    #[must_use]
-    pub fn makes_room(&self) -> bool {
-        self.stop_reason.starts_with(MAKES_ROOM)
     }
 
     /// Holds addresses and resources: on the way up, running, or not yet gone.

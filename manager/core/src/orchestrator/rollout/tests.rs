@@ -312,7 +312,18 @@ fn what_runs_for_long_is_known_by_its_youngest_task() {
 fn a_task_that_finds_no_node_says_so_rather_than_whom_it_follows() {
     let mut wait = Wait::new(web());
     let mut task = wait.task(1, TaskState::Pending, "no suitable node");
-    task.waiting_for = "waits for web.1 to make room".to_owned();
+    task.waiting_for = "waiting for the old web.1 to stop".to_owned();
     wait.cluster.put(task);
     assert_eq!(wait.outlook(), Outlook::OnTheWay(vec!["web.1: no suitable node".to_owned()]));
+}
+
+#[test]
+fn image_pull_is_reported_instead_of_the_wait_for_the_old_task() {
+    let mut wait = Wait::new(web());
+    let mut task = wait.task(1, TaskState::Preparing, "");
+    task.waiting_for = "waiting for the old web.1 to stop".to_owned();
+    task.status.set_activity(shoal_proto::v1::TaskActivity::PullingImage);
+    task.status.message = "pulling image web:2".to_owned();
+    wait.cluster.put(task);
+    assert_eq!(wait.outlook(), Outlook::OnTheWay(vec!["web.1: pulling image web:2".to_owned()]));
 }

@@ -101,7 +101,7 @@ fn a_service_is_removed_though_a_node_of_its_is_lost() {
 fn a_node_is_emptied_when_others_are_ready_to_take_over() {
     let mut cluster = running();
     change(&mut cluster, 1, |node| node.spec.set_availability(NodeAvailability::Drain));
-    let waits = "(waits for web.1 to make room)";
+    let waits = "(waiting for the old web.1 to stop)";
     assert_eq!(picture(&cluster), format!("1:running 1:new/ready {waits} 2:running"));
     let id = newest(&cluster, "web.1");
     let task = (**cluster.store.task(id).unwrap()).clone();

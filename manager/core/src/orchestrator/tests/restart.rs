@@ -204,7 +204,7 @@ fn a_slot_that_makes_room_again_and_again_pauses() {
         act(&mut cluster, "place");
         let mut stopped = (**cluster.store.task(newest(&cluster, "web.1")).unwrap()).clone();
         stopped.desired = TaskState::Shutdown;
-        stopped.stop_reason = "makes room for db.1 of priority 1".to_owned();
+        stopped.preempted = true;
         cluster.put(stopped);
         reconcile(&mut cluster);
         let next = cluster.store.task(newest(&cluster, "web.1")).unwrap();

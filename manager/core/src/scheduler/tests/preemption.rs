@@ -40,7 +40,8 @@ fn the_fewest_and_least_important_end_and_the_task_waits_for_them() {
     schedule(&mut cluster);
     assert_eq!(stopped(&cluster).len(), 1);
     let victim = cluster.store.tasks().find(|task| task.desired == TaskState::Shutdown).unwrap();
-    assert_eq!(victim.stop_reason, "makes room for web.1 of priority 5");
+    assert_eq!(victim.stop_reason, "preempted by web.1 of priority 5");
+    assert!(victim.preempted);
     let words = "waits for room: tasks of a lower priority end on node-1";
     assert_eq!(cluster.task(1).status.error, words);
     // Nobody else has to go while that one ends.
