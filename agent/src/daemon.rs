@@ -27,13 +27,12 @@ use crate::config::Config;
 use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
 use crate::engine::build::Commands;
-use crate::engine::container::Users;
 use crate::engine::node::{
-    Checks, Fabric, Hosts, Lease, Node, Payloads, Ports, Records, Reports, Shared, StatusStore,
-    Volumes, WrittenFolders, disk,
+    Checks, Fabric, Hosts, Lease, Node, Payloads, Ports, Records, Reports, Restarts, Shared,
+    StatusStore, Users, Volumes, WrittenFolders, disk,
 };
 use crate::engine::standalone::Singles;
-use crate::engine::task::{Restarts, Tasks, collect_garbage};
+use crate::engine::task::{Tasks, collect_garbage};
 use crate::host::identity::Identity;
 use crate::host::{data_version, dir_lock, private_dirs, systemd};
 use crate::server::registry::{self, Port};

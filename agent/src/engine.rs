@@ -4,7 +4,10 @@
 //! this order: `node`, `container`, `task`, `standalone`, `build`.
 
 pub(crate) mod build;
+mod caller;
 pub(crate) mod container;
 pub(crate) mod node;
 pub(crate) mod standalone;
 pub(crate) mod task;
+
+pub(crate) use caller::Caller;

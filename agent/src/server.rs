@@ -39,7 +39,7 @@ use tonic::transport::Server;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tower::{Service, ServiceExt};
 
-pub(crate) use detached_call::{Caller, ToItsEnd, process_of};
+pub(crate) use detached_call::ToItsEnd;
 
 use self::connection::Strangers;
 use crate::api::{BuildsApi, ContainersApi, ImagesApi, LockApi, Router, VolumesApi, local_user};

@@ -25,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
 use self::assignment_queue::{Followed, Orders};
+use crate::cluster::is_removed;
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::NodeFolder;
 use crate::distribution::image_p2p;
@@ -302,11 +303,6 @@ fn taken_port(taken: &shoal_network::TakenPort) -> TakenPort {
         holder: taken.holder.clone().unwrap_or_default(),
         loopback: taken.loopback,
     }
-}
-
-/// Whether a manager says that the cluster does not have this node any more.
-pub(crate) fn is_removed(status: &tonic::Status) -> bool {
-    status.metadata().contains_key("shoal-removed")
 }
 
 fn take_standing(

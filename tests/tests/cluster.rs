@@ -58,7 +58,7 @@ fn agent_rejects_older_data_and_leaves_it_untouched() {
     if skip() {
         return;
     }
-    let agent = shoal_tests::Agent::prepare();
+    let agent = Agent::prepare();
     let data = agent.dir().join("data");
     std::fs::create_dir_all(&data).unwrap();
     let files = [("format", "5\n"), ("state", "old")];

@@ -15,6 +15,7 @@ mod log;
 mod mount_sources;
 mod mounts;
 mod namespaces;
+pub(crate) mod payloads;
 mod remove;
 mod runtime_request;
 mod security;
@@ -36,7 +37,7 @@ pub(crate) use runtime_request::{
 };
 pub(crate) use start::{StartError, attach, blocking, may_run, start, state};
 pub(crate) use stop::{grace, kill, killed, longest_stop, send_signal, stop, stop_signal};
-pub(crate) use userns::{Users, ids};
+pub(crate) use userns::ids;
 
 /// The exit code, as Docker has it, of a container of which nobody knows how it has ended: its host restarted, or
 /// its shim was killed. It counts as a failure.

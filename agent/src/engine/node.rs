@@ -1,5 +1,6 @@
 //! What a node works with, shared by all its tasks.
 
+mod cluster_view;
 pub(crate) mod disk;
 mod health_results;
 mod leader_client;
@@ -9,9 +10,11 @@ mod payload;
 mod peer_addresses;
 mod ports;
 pub(crate) mod registry_auth;
+mod restarts;
 mod state_files;
 mod status;
 mod status_reports;
+pub(crate) mod userns;
 mod volume;
 mod writable_dirs;
 
@@ -27,20 +30,21 @@ use shoal_proto::v1::{GenericResource, Task, UnschedulableReason};
 use shoal_runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::engine::container::Users;
-use crate::engine::task::{ClusterView, Restarts};
 use crate::host::opaque_arc::Handle;
 
+pub(crate) use cluster_view::ClusterView;
 pub(crate) use health_results::Checks;
 pub(crate) use leader_client::Uplink;
 pub(crate) use lease::Lease;
 pub(crate) use network::{Fabric, Local};
 pub(crate) use payload::Payloads;
 pub(crate) use peer_addresses::Hosts;
-pub(crate) use ports::{PortError, Ports, Publisher};
+pub(crate) use ports::{PortError, Ports, Publisher, port};
+pub(crate) use restarts::Restarts;
 pub(crate) use state_files::Records;
 pub(crate) use status::StatusStore;
 pub(crate) use status_reports::{Reports, shorten};
+pub(crate) use userns::Users;
 pub(crate) use volume::{Volume, VolumeError, Volumes, is_by_name};
 pub(crate) use writable_dirs::WrittenFolders;
 

@@ -22,10 +22,10 @@ use shoal_proto::v1::{Assignments, Task, TaskState};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-pub(crate) use assignments::{Assigned, ClusterView, mtu, port};
+pub(crate) use assignments::{Assigned, mtu};
 pub(crate) use cleanup::{collect_garbage, forget_files, release_run};
 pub(crate) use container::{described, name, settings};
-pub(crate) use stop::{Restarts, stop_by_hand};
+pub(crate) use stop::stop_by_hand;
 pub(crate) use template::fill_in;
 
 use crate::engine::node::Node;

@@ -13,37 +13,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::transport::server::UdsConnectInfo;
 use tower::Service;
 
-/// Who waits for an answer.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Caller {
-    gone: CancellationToken,
-}
-
-impl Caller {
-    /// The one that has sent the request.
-    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
-        request.extensions().get().cloned().unwrap_or_default()
-    }
-
-    /// Waits until it has gone, and for ever when it stays.
-    pub(crate) async fn gone(&self) {
-        self.gone.cancelled().await;
-    }
-
-    /// Asked at the end of what it sends: a stream ends alike when its sender has no more and when that has gone.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.gone.is_cancelled()
-    }
-}
-
-/// The process that has sent a request, where that is one of this host's.
-pub(crate) fn process_of<T>(request: &tonic::Request<T>) -> Option<i32> {
-    let peer = request.extensions().get::<UdsConnectInfo>()?.peer_cred?;
-    peer.pid().filter(|pid| *pid > 0)
-}
+use crate::engine::Caller;
 
 /// A service whose calls outlive their clients.
 #[derive(Clone)]
@@ -76,9 +48,9 @@ where
         if Method::lookup(request.uri().path()).is_ok_and(|method| !method.outlives_client) {
             return Box::pin(self.service.call(request));
         }
-        let caller = Caller::default();
-        request.extensions_mut().insert(caller.clone());
-        let cut_off = caller.gone.clone();
+        let gone = CancellationToken::new();
+        request.extensions_mut().insert(Caller::new(gone.clone()));
+        let cut_off = gone.clone();
         let request = request.map(|body| {
             Body::new(body.map_err(move |error| {
                 cut_off.cancel();
@@ -86,7 +58,7 @@ where
             }))
         });
         let work = self.calls.spawn(self.service.call(request));
-        let waiting = caller.gone.drop_guard();
+        let waiting = gone.drop_guard();
         Box::pin(async move {
             let answer = work.await;
             waiting.disarm();

@@ -30,9 +30,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::api::grpc::process_of;
 use crate::engine::build::Commands;
 use crate::engine::node::Node;
-use crate::server::process_of;
 
 /// Messages that wait for the client; a build waits for it.
 const BACKLOG: usize = 64;

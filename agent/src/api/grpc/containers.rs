@@ -24,11 +24,11 @@ use shoal_proto::v1::{
 use tokio_stream::Stream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use crate::api::grpc::caller_of;
 use crate::engine::container::{UNKNOWN_END, signal};
 use crate::engine::node::Node;
 use crate::engine::standalone::{Single, SingleError, Singles, Target, port_warning};
 use crate::engine::task;
-use crate::server::Caller;
 
 pub(crate) struct ContainersApi {
     singles: Singles,
@@ -126,7 +126,7 @@ impl Containers for ContainersApi {
         &self,
         request: Request<v1::CreateContainerRequest>,
     ) -> Reply<v1::CreateContainerResponse> {
-        let caller = Caller::of(&request);
+        let caller = caller_of(&request);
         let single = self.singles.create(request.into_inner(), &caller).await?;
         let config = single.record().config.unwrap_or_default();
         Ok(Response::new(v1::CreateContainerResponse {
@@ -306,7 +306,7 @@ impl Containers for ContainersApi {
         &self,
         request: Request<v1::ListContainersRequest>,
     ) -> Reply<ListContainersResponse> {
-        let caller = Caller::of(&request);
+        let caller = caller_of(&request);
         let request = request.into_inner();
         let mut containers = inspect::list(&self.singles, request.all);
         inspect::commands(self.node(), &mut containers).await;
@@ -334,7 +334,7 @@ impl Containers for ContainersApi {
         &self,
         request: Request<v1::InspectContainerRequest>,
     ) -> Reply<v1::InspectContainerResponse> {
-        let caller = Caller::of(&request);
+        let caller = caller_of(&request);
         let request = request.into_inner();
         let mut found = match self.target(&request.container)? {
             Target::Single(single) => inspect::inspect_single(&self.singles, &single),
@@ -415,7 +415,7 @@ impl Containers for ContainersApi {
         request: Request<ContainerRequest>,
     ) -> Reply<v1::DiffContainerResponse> {
         let target = self.target(&request.get_ref().container)?;
-        let changes = files::diff(self.node(), target.id(), Caller::of(&request)).await?;
+        let changes = files::diff(self.node(), target.id(), caller_of(&request)).await?;
         Ok(Response::new(v1::DiffContainerResponse { changes }))
     }
 
@@ -423,7 +423,7 @@ impl Containers for ContainersApi {
         &self,
         request: Request<v1::CommitContainerRequest>,
     ) -> Reply<v1::CommitContainerResponse> {
-        let caller = Caller::of(&request);
+        let caller = caller_of(&request);
         let request = request.into_inner();
         let target = self.target(&request.container)?;
         let id = match &target {
@@ -456,7 +456,7 @@ impl Containers for ContainersApi {
         &self,
         request: Request<v1::CopyFromContainerRequest>,
     ) -> Reply<Self::CopyFromContainerStream> {
-        let (caller, request) = (Caller::of(&request), request.into_inner());
+        let (caller, request) = (caller_of(&request), request.into_inner());
         let target = self.target(&request.container)?;
         files::copy_from(self.node(), &target, &request, &caller).await.map(Response::new)
     }

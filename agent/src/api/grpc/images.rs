@@ -23,9 +23,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::api::grpc::{caller_of, process_of};
 use crate::engine::node::{Node, registry_auth};
 use crate::engine::standalone::{History, Singles};
-use crate::server::{Caller, process_of};
 use archive_input::Given;
 
 /// Progress messages that wait for the client; further ones of the same kind are dropped.
@@ -222,7 +222,7 @@ impl Images for ImagesApi {
         request: Request<Streaming<v1::ImportImageRequest>>,
     ) -> Result<Response<v1::ImportImageResponse>, Status> {
         use import_image_request::Part;
-        let (caller, process) = (Caller::of(&request), process_of(&request));
+        let (caller, process) = (caller_of(&request), process_of(&request));
         let mut parts = request.into_inner();
         let first = parts.next().await.transpose()?.and_then(|first| first.part);
         let Some(Part::Header(header)) = first else {

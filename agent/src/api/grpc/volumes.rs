@@ -11,10 +11,10 @@ use shoal_proto::v1::{ContainerSpec, MountType, Task};
 use tonic::{Request, Response, Status};
 
 use super::disk_usage;
+use crate::api::grpc::caller_of;
 use crate::engine::node::{Node, Volume, VolumeError};
 use crate::engine::standalone::Singles;
 use crate::engine::task;
-use crate::server::Caller;
 
 /// The node's volumes, served.
 #[derive(Clone)]
@@ -80,7 +80,7 @@ impl Volumes for VolumesApi {
         &self,
         request: Request<v1::ListVolumesRequest>,
     ) -> Result<Response<v1::ListVolumesResponse>, Status> {
-        let caller = Caller::of(&request);
+        let caller = caller_of(&request);
         let sizes = request.into_inner().sizes;
         self.blocking(move |singles| {
             let (node, users) = (singles.node(), users(singles)?);

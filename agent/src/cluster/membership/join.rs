@@ -24,10 +24,10 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Uri};
 
 use super::NodeFolder;
+use crate::cluster::is_removed;
 use crate::config::Config;
 use crate::host;
 use crate::host::identity::Identity;
-use crate::session::is_removed;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 

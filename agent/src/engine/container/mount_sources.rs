@@ -16,8 +16,8 @@ use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{Origins, spec};
 
 use super::mounts::{clean, has_own_users, volume};
+use super::payloads;
 use crate::engine::node::{Node, Volumes};
-use crate::engine::task::payloads;
 
 /// Files that every container is given.
 const OWN_FILES: [&str; 3] = ["/etc/hostname", "/etc/hosts", "/etc/resolv.conf"];

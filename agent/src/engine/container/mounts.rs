@@ -18,8 +18,8 @@ use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
 
 use super::images;
 use super::mount_sources::{Sources, plain};
+use super::payloads;
 use crate::engine::node::{Node, Volumes};
-use crate::engine::task::payloads;
 
 /// Without `.` and `..`, as the words say and whatever the links in the image.
 pub(crate) fn clean(path: &Path) -> PathBuf {

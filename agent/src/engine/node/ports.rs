@@ -11,13 +11,12 @@ use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use shoal_network::{NetworkError, PublishedPort};
+use shoal_network::{NetworkError, PortMode, Protocol, PublishedPort};
 use shoal_proto::v1::assignment_change::Change;
-use shoal_proto::v1::{Assignments, PortProtocol, PortSpec};
+use shoal_proto::v1::{Assignments, PortProtocol, PortSpec, PublishMode};
 use tokio::time::{Instant, sleep};
 
 use super::{Node, StatusStore};
-use crate::engine::task::port;
 
 /// The managers tell a node within this that a service is gone.
 const NEWS: Duration = Duration::from_secs(1);
@@ -247,6 +246,25 @@ impl Taken {
         let with = move |number| PortSpec { published_port: number, ..wanted.clone() };
         numbers.map(with).filter(move |one| self.publisher(one).is_none())
     }
+}
+
+/// Converts a port spec for the network engine. Returns `None` if a port number is out of range.
+pub(crate) fn port(port: &PortSpec) -> Option<PublishedPort> {
+    Some(PublishedPort {
+        protocol: match port.protocol() {
+            PortProtocol::Tcp => Protocol::Tcp,
+            PortProtocol::Udp => Protocol::Udp,
+            PortProtocol::Sctp => Protocol::Sctp,
+        },
+        target: port.target_port.try_into().ok()?,
+        published: port.published_port.try_into().ok()?,
+        host_ip: port.host_ip.parse().ok(),
+        mode: match port.mode() {
+            PublishMode::Ingress => PortMode::Ingress,
+            PublishMode::Host => PortMode::Host,
+        },
+        proxy_protocol: port.proxy_protocol,
+    })
 }
 
 #[cfg(test)]

@@ -11,9 +11,8 @@ use shoal_proto::v1::{
 };
 
 use super::{Single, SingleError, Singles, attachment, lock, name, network, now};
-use crate::engine::container;
+use crate::engine::{Caller, container};
 use crate::host::identity::random_bits;
-use crate::server::Caller;
 
 impl Singles {
     pub(crate) async fn create(

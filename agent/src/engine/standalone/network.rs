@@ -11,8 +11,8 @@ use shoal_runtime::{Namespace, Namespaces};
 
 use super::{Single, SingleError, Singles, attachment, lock};
 use crate::engine::container::{self, etc_files};
+use crate::engine::node::port;
 use crate::engine::node::{Local, PortError, Publisher};
-use crate::engine::task::port;
 
 /// Ports that `-P` picks for one container. Images say what they like: one with tens of thousands would keep the node's
 /// other containers waiting.

@@ -109,7 +109,7 @@ impl Singles {
             // Not asked of its shim: those of one that has ended are given back at once.
             if self.node().runtime.exists(&single.id) {
                 let ports: Vec<_> =
-                    single.record().ports.iter().filter_map(crate::engine::task::port).collect();
+                    single.record().ports.iter().filter_map(crate::engine::node::port).collect();
                 let claimed = self.node().network.claim_ports(&single.id, &ports).await;
                 if let Err(error) = claimed {
                     tracing::warn!(container.id = single.id, %error, "a port of a container");

@@ -4,26 +4,16 @@ mod desired_network;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_network as net;
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
     AssignmentChange, Assignments, Container, Endpoint, Network, Payload, Peer, ServiceFrontend,
     Task, TaskStatus,
 };
 
+pub(crate) use desired_network::mtu;
 pub(super) use desired_network::{asked_mtu, hostname, network};
-pub(crate) use desired_network::{mtu, port};
 
-/// What single containers go by of the cluster.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct ClusterView {
-    /// Networks that are here.
-    pub(crate) networks: BTreeMap<String, net::Network>,
-    /// The MTUs of those that ask for one.
-    pub(crate) mtus: BTreeMap<String, u32>,
-    /// This node's, by id.
-    pub(crate) containers: BTreeMap<String, Container>,
-}
+use crate::engine::node::ClusterView;
 
 /// Everything that the managers have told this node.
 #[derive(Debug, Clone, Default)]

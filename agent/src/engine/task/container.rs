@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::worker::Refusal;
 use super::{assignments, fencing, payloads, template, volumes_from};
 use crate::engine::container::{self, Place, StartError, UnknownMode, Wanted};
-use crate::engine::node::Node;
+use crate::engine::node::{Node, port};
 use crate::host;
 
 fn rejected(error: impl ToString) -> Refusal {
@@ -27,7 +27,7 @@ fn rejected(error: impl ToString) -> Refusal {
 
 /// The ports with a number that the node must open for the task.
 pub(super) fn ports(task: &Task) -> Vec<PublishedPort> {
-    task.ports.iter().filter_map(assignments::port).collect()
+    task.ports.iter().filter_map(port).collect()
 }
 
 /// What its container is to be, with what the task holds of its node.

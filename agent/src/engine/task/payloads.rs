@@ -4,7 +4,7 @@
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
@@ -16,7 +16,8 @@ use shoal_runtime::{IdRange, spec};
 
 use super::project_files;
 use super::template::TaskFacts;
-use crate::engine::container::{blocking, clean, rootfs};
+use crate::engine::container::payloads::{place, target};
+use crate::engine::container::{blocking, rootfs};
 use crate::engine::node::Node;
 
 /// As in Docker what is given may be a program: whether it is, its mode says.
@@ -139,26 +140,6 @@ fn owner(
             range.count
         )),
     }
-}
-
-/// Those of all that are files.
-pub(crate) fn targets(container: &ContainerSpec) -> impl Iterator<Item = PathBuf> {
-    container.payloads.iter().filter(|used| used.env.is_empty()).map(target)
-}
-
-/// Where the file is in the container.
-pub(crate) fn target(used: &PayloadReference) -> PathBuf {
-    place(used.kind(), if used.target.is_empty() { &used.name } else { &used.target })
-}
-
-/// Secrets are below /run/secrets, configs below the root.
-fn place(kind: PayloadKind, target: &str) -> PathBuf {
-    let folder = match kind {
-        PayloadKind::Secret => Path::new("/run/secrets"),
-        _ => Path::new("/"),
-    };
-    // An absolute target takes the folder's place.
-    clean(&folder.join(target))
 }
 
 fn write(path: &Path, data: &[u8], owner: (u32, u32), mode: u32) -> io::Result<()> {

@@ -2,8 +2,6 @@
 //! of the slot then is for the managers to say: they replace what has ended as its service's restart policy wants, and
 //! what was restarted in any case.
 
-use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use shoal_proto::v1::Task;
@@ -11,21 +9,6 @@ use shoal_proto::v1::Task;
 use super::container::made_of;
 use crate::engine::container;
 use crate::engine::node::Node;
-
-/// Tasks whose end is somebody's wish to have them anew.
-#[derive(Debug, Default)]
-pub(crate) struct Restarts(Mutex<BTreeSet<String>>);
-
-impl Restarts {
-    fn ask(&self, task: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(task.to_owned());
-    }
-
-    /// Whether that was asked for; it is done then.
-    pub(super) fn take(&self, task: &str) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(task)
-    }
-}
 
 /// Stops the task's container; signal and grace time are its own unless others are given.
 pub(super) async fn stop(node: &Node, task: &Task, signal: Option<i32>, grace: Option<Duration>) {

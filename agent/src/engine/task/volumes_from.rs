@@ -5,9 +5,8 @@ use std::path::Path;
 
 use shoal_proto::v1::{ContainerSpec, Mount, Task};
 
-use super::payloads;
 use super::storage_reuse::made;
-use crate::engine::container::clean;
+use crate::engine::container::{clean, payloads};
 use crate::engine::node::Node;
 
 /// Mounts them at the places that they have there, where nothing else is mounted.

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::stop::stop;
-use super::{assignments, cleanup, container, fencing, orphaned, storage_reuse};
+use super::{cleanup, container, fencing, orphaned, storage_reuse};
 use crate::engine::container::{UNKNOWN_END, health, hook};
-use crate::engine::node::{Node, shorten};
+use crate::engine::node::{Node, port, shorten};
 
 /// For the managers to hear that a job was done while this node was out of their reach.
 const HEARD: Duration = Duration::from_secs(30);
@@ -284,7 +284,7 @@ impl Worker {
                     tracing::warn!(task.id = self.task.id, %error, "it stays paused");
                 }
                 let mut ports = container::ports(&self.task);
-                ports.extend(self.status.ports.iter().filter_map(assignments::port));
+                ports.extend(self.status.ports.iter().filter_map(port));
                 if let Err(error) = self.node.network.claim_ports(&self.task.id, &ports).await {
                     tracing::warn!(task.id = self.task.id, %error, "a port of a running task");
                 }

@@ -11,8 +11,7 @@ use tonic::Status;
 
 use super::{Target, runtime_error};
 use crate::engine::node::Node;
-use crate::engine::{container, task};
-use crate::server::Caller;
+use crate::engine::{Caller, container, task};
 
 /// One for each task that is being committed: the end of one commit would let it go on during another.
 #[derive(Debug, Default)]

@@ -18,8 +18,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::{ContainersApi, Events, Target, runtime_error};
 use crate::engine::node::Node;
-use crate::engine::{container, task};
-use crate::server::Caller;
+use crate::engine::{Caller, container, task};
 
 const CHUNK: usize = 64 << 10;
 /// A tar archive's header.

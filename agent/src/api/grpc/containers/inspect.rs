@@ -13,8 +13,7 @@ use shoal_proto::v1::{
 use crate::api::grpc::disk_usage;
 use crate::engine::node::{Node, is_by_name};
 use crate::engine::standalone::{self, Attached, Single, Singles, shown_ports};
-use crate::engine::{container, task};
-use crate::server::Caller;
+use crate::engine::{Caller, container, task};
 
 /// The newest first. Of what tasks execute it has what their services say; see [`commands`].
 pub(super) fn list(singles: &Singles, all: bool) -> Vec<ContainerSummary> {

@@ -1,5 +1,7 @@
 //! Archives that callers give: a file of theirs is read where it is, anything else is sent.
 
+use crate::engine::Caller;
+
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -14,8 +16,6 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::io::StreamReader;
 use tonic::Status;
-
-use crate::server::Caller;
 
 /// An archive, read as long as its caller is there: a part of one can be a whole one.
 pub(super) struct Given {

@@ -13,10 +13,10 @@ use tonic::{Request, Status, Streaming};
 
 use super::archive_input::Given;
 use super::{BACKLOG, refused, summary};
+use crate::api::grpc::{caller_of, process_of};
 use crate::engine::node::Node;
 use crate::engine::standalone::Singles;
 use crate::engine::task;
-use crate::server::{Caller, process_of};
 
 /// Says who uses an image by the names that people know.
 pub(super) async fn remove(
@@ -125,7 +125,7 @@ pub(super) async fn load(
     node: &Node,
     request: Request<Streaming<ArchivePart>>,
 ) -> Result<v1::LoadImagesResponse, Status> {
-    let (caller, process) = (Caller::of(&request), process_of(&request));
+    let (caller, process) = (caller_of(&request), process_of(&request));
     let archive = Given::new(caller.clone(), process, request.into_inner()).await?;
     let loaded = tokio::select! {
         loaded = node.images.load(archive) => loaded.map_err(|error| refused(&error))?,

@@ -7,12 +7,13 @@ use ipnet::Ipv4Net;
 use shoal_network as net;
 use shoal_proto::net::dual_stack::Pairs;
 use shoal_proto::v1::{
-    Container, Endpoint, Network, NetworkAttachment, NetworkAttachmentSpec, Peer, PortProtocol,
-    PortSpec, PublishMode, ServiceFrontend, Task,
+    Container, Endpoint, Network, NetworkAttachment, NetworkAttachmentSpec, Peer, PortSpec,
+    PublishMode, ServiceFrontend, Task,
 };
 
 use super::Assigned;
 use crate::engine::container::{self, etc_files};
+use crate::engine::node::port;
 
 impl Assigned {
     /// What the network should be for it, with the tasks' host names, the ports that the node has given them, and
@@ -263,24 +264,6 @@ pub(crate) fn asked_mtu(network: &Network) -> Option<u32> {
 /// An interface's MTU: what its network asks for, or less where the way between the nodes takes less.
 pub(crate) fn mtu(asked: Option<u32>, way: Option<u32>) -> Option<u32> {
     asked.into_iter().chain(way).min()
-}
-
-pub(crate) fn port(port: &PortSpec) -> Option<net::PublishedPort> {
-    Some(net::PublishedPort {
-        protocol: match port.protocol() {
-            PortProtocol::Tcp => net::Protocol::Tcp,
-            PortProtocol::Udp => net::Protocol::Udp,
-            PortProtocol::Sctp => net::Protocol::Sctp,
-        },
-        target: port.target_port.try_into().ok()?,
-        published: port.published_port.try_into().ok()?,
-        host_ip: port.host_ip.parse().ok(),
-        mode: match port.mode() {
-            PublishMode::Ingress => net::PortMode::Ingress,
-            PublishMode::Host => net::PortMode::Host,
-        },
-        proxy_protocol: port.proxy_protocol,
-    })
 }
 
 fn container(task: &Task, hostname: String) -> net::Container {

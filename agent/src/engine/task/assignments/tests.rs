@@ -1,5 +1,6 @@
 use std::net::IpAddr;
 
+use shoal_network as net;
 use shoal_proto::v1::{
     ContainerSpec, NetworkAttachment, NetworkSpec, PortSpec, PublishMode, TaskSpec, TaskState,
 };

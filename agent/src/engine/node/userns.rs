@@ -1,0 +1,250 @@
+//! Whether a container's users are the host's, or those of a user namespace (docker run, "--userns";
+//! dockerd, "--userns-remap").
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::Path;
+
+use shoal_proto::v1::ContainerSpec;
+use shoal_runtime::IdRange;
+
+use crate::host::user::can_log_in;
+
+/// The last of the numbers that systemd keeps for containers (its documentation, "Users, Groups,
+/// UIDs and GIDs on systemd Systems"): nobody's on any usual host.
+const DEFAULT: IdRange = IdRange { uid: 0x5000_0000, gid: 0x5000_0000, count: 0x2000_0000 };
+/// As many as images count on.
+const PART: u32 = 0x1_0000;
+
+/// A node's rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Users {
+    /// The ids of all user namespaces.
+    range: IdRange,
+    /// Containers that ask for nothing have one.
+    by_default: bool,
+}
+
+impl Users {
+    /// The rule for a setting: none, `default`, `FIRST:COUNT`, or the name of a user whose
+    /// subordinate ids in /etc/subuid and /etc/subgid are taken.
+    ///
+    /// # Errors
+    /// It names no such ids, or some of them are somebody's who can log in.
+    pub(crate) fn of(setting: Option<&str>) -> Result<Self, String> {
+        Self::on_host(setting, Path::new("/etc"), can_log_in)
+    }
+
+    fn on_host(
+        setting: Option<&str>,
+        etc: &Path,
+        can_log_in: impl Fn(&str) -> bool,
+    ) -> Result<Self, String> {
+        let any_master = |range| {
+            [range, IdRange::OWNERS].into_iter().find_map(|one| master(one, etc, &can_log_in))
+        };
+        let range = match setting {
+            None => {
+                if let Some(login) = any_master(DEFAULT) {
+                    tracing::warn!(
+                        login,
+                        "has ids of containers with --userns remapped, and so all rights there"
+                    );
+                }
+                return Ok(Self { range: DEFAULT, by_default: false });
+            }
+            Some("default") => DEFAULT,
+            Some(text) => match text.split_once(':') {
+                Some((first, count)) => numbers(first, count)
+                    .map(|(first, count)| IdRange { uid: first, gid: first, count })
+                    .ok_or_else(|| format!("{text:?} is not of the form FIRST:COUNT"))?,
+                None => subordinate(text, etc)?,
+            },
+        };
+        if range.uid == 0 || range.gid == 0 || range.count < 1000 {
+            return Err("the ids must leave out 0, and be 1000 at the least".to_owned());
+        }
+        let IdRange { uid: first, count, .. } = IdRange::OWNERS;
+        if range.uid < first + count && first < range.uid.saturating_add(range.count) {
+            return Err(format!("the ids must leave out {first}:{count}, who own the namespaces"));
+        }
+        if let Some(login) = any_master(range) {
+            return Err(format!(
+                "{login} can log in on this host and has some of these ids (/etc/passwd, /etc/subuid, /etc/subgid), and so \
+                 all rights in containers that have them; take \"default\", or ids of a user without a login shell"
+            ));
+        }
+        Ok(Self { range, by_default: true })
+    }
+
+    /// The ids that the container's are some of; none: they are the host's.
+    pub(crate) fn range(self, spec: &ContainerSpec) -> Result<Option<IdRange>, String> {
+        let remapped = match spec.userns_mode.as_str() {
+            "host" => false,
+            "remapped" => true,
+            "" => self.by_default,
+            other => {
+                return Err(format!(
+                    "user namespace mode {other:?} is unknown; there are host and remapped"
+                ));
+            }
+        };
+        if !remapped {
+            return Ok(None);
+        }
+        let clash = [
+            ("--privileged", spec.privileged),
+            ("--network host", spec.network_mode == "host"),
+            ("--pid host", spec.pid_mode == "host"),
+            ("--ipc host", spec.ipc_mode == "host"),
+            ("--uts host", spec.uts_mode == "host"),
+        ];
+        match clash.iter().find(|(_, wanted)| *wanted) {
+            Some((option, _)) => Err(format!(
+                "{option} is of no use in a user namespace, whose root has no rights on the host; \
+                 add --userns host"
+            )),
+            None => Ok(Some(self.range)),
+        }
+    }
+}
+
+/// The first part for all that need a certain one, and for each other any.
+pub(crate) fn part(range: IdRange, container: &str, is_first: bool) -> IdRange {
+    let others = (range.count / PART).saturating_sub(1);
+    if others == 0 {
+        return range;
+    }
+    let mut hasher = DefaultHasher::new();
+    container.hash(&mut hasher);
+    let number = if is_first { 0 } else { 1 + (hasher.finish() % u64::from(others)) as u32 };
+    let first = number * PART;
+    IdRange { uid: range.uid + first, gid: range.gid + first, count: PART }
+}
+
+fn numbers(first: &str, count: &str) -> Option<(u32, u32)> {
+    let (first, count) = (first.parse::<u32>().ok()?, count.parse::<u32>().ok()?);
+    first.checked_add(count)?;
+    Some((first, count))
+}
+
+/// The first range of the user's in each file (subuid(5)).
+fn subordinate(user: &str, etc: &Path) -> Result<IdRange, String> {
+    let find = |file: &str| {
+        let path = etc.join(file);
+        let text = crate::host::text(&path);
+        let mut ranges = text.lines().filter_map(given);
+        let range = ranges.find(|(owner, _)| *owner == user).map(|(_, range)| range);
+        range.ok_or_else(|| format!("{} has no range for user {user:?}", path.display()))
+    };
+    let ((uid, users), (gid, groups)) = (find("subuid")?, find("subgid")?);
+    Ok(IdRange { uid, gid, count: users.min(groups) })
+}
+
+/// A line of such a file: whom it gives which ids.
+fn given(line: &str) -> Option<(&str, (u32, u32))> {
+    let (owner, range) = line.split_once(':')?;
+    let (first, count) = range.split_once(':')?;
+    Some((owner, numbers(first.trim(), count.trim())?))
+}
+
+/// Somebody who can log in and has some of the ids: one is his own, or newuidmap(1) lets him be root of a user namespace that
+/// has them. In containers with these ids he may do all that their root may.
+fn master(range: IdRange, etc: &Path, can_log_in: impl Fn(&str) -> bool) -> Option<String> {
+    /// A line of /etc/passwd (passwd(5)).
+    fn own(line: &str) -> Option<(&str, (u32, u32))> {
+        let mut fields = line.split(':');
+        Some((fields.next()?, (fields.nth(1)?.parse().ok()?, 1)))
+    }
+    type Read = fn(&str) -> Option<(&str, (u32, u32))>;
+    let files: [(&str, Read, u32); 3] =
+        [("passwd", own, range.uid), ("subuid", given, range.uid), ("subgid", given, range.gid)];
+    files.into_iter().find_map(|(file, read, begin)| {
+        let text = crate::host::text(etc.join(file));
+        let has_some = |&(owner, (first, count)): &(&str, (u32, u32))| {
+            let meets = u64::from(first) < u64::from(begin) + u64::from(range.count)
+                && u64::from(begin) < u64::from(first) + u64::from(count);
+            meets && can_log_in(owner)
+        };
+        text.lines().filter_map(read).find(has_some).map(|(owner, _)| owner.to_owned())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn a_nodes_rule_is_a_range_or_a_users_subordinate_ids() {
+        let dir = etc("", "web:100000:65536\nweb2:165536:70000\n", "web2:300000:65536\n");
+        let of = |setting| Users::on_host(setting, dir.path(), |_| false);
+        let range = of(Some("200000:65536")).unwrap();
+        assert_eq!(range.range.uid, 200_000);
+        assert!(range.by_default && !of(None).unwrap().by_default);
+        for wrong in ["0:65536", "5:7", "4294967295:9999", "x:y", "nobody-of-that-name"] {
+            assert!(of(Some(wrong)).is_err(), "{wrong}");
+        }
+        let expected = IdRange { uid: 165_536, gid: 300_000, count: 65_536 };
+        assert_eq!(of(Some("web2")).unwrap().range, expected);
+        assert!(of(Some("web")).unwrap_err().contains("subgid"));
+    }
+
+    /// Whoever has a container's ids is as good as its root, however he has come by them.
+    #[test]
+    fn nobody_who_can_log_in_has_ids_of_containers() {
+        let passwd = "root:x:0:0::/root:/bin/sh\nann:x:1000:1000::/home/ann:/bin/sh\n";
+        let ranges = "ann:100000:65536\nshoal:200000:65536\nroot:400000:65536\n";
+        let dir = etc(passwd, ranges, "ann:300000:65536\nshoal:200000:65536\n");
+        let of = |setting| Users::on_host(Some(setting), dir.path(), |name| name == "ann");
+        for taken in ["ann", "165535:2000", "99000:1001", "300000:65536", "1000:1000"] {
+            assert!(of(taken).unwrap_err().starts_with("ann can log in"), "{taken}");
+        }
+        for free in ["default", "shoal", "165536:2000", "99000:1000", "1001:1000", "400000:65536"] {
+            assert!(of(free).is_ok(), "{free}");
+        }
+        assert!(["root", "0", "65534", "nobody-of-that-name"].iter().all(|name| !can_log_in(name)));
+    }
+
+    fn etc(passwd: &str, subuid: &str, subgid: &str) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in [("passwd", passwd), ("subuid", subuid), ("subgid", subgid)] {
+            std::fs::write(dir.path().join(name), text).unwrap();
+        }
+        dir
+    }
+
+    #[test]
+    fn each_container_has_a_part_of_its_own_where_there_are_several() {
+        let parts: BTreeSet<u32> = (0..100)
+            .map(|number| {
+                let part = part(DEFAULT, &number.to_string(), false);
+                assert_eq!((part.gid, part.count, part.uid % PART), (part.uid, PART, 0));
+                assert!(part.uid > DEFAULT.uid && part.uid - DEFAULT.uid < DEFAULT.count);
+                part.uid
+            })
+            .collect();
+        assert!(parts.len() > 90, "{parts:?}");
+        assert_eq!(part(DEFAULT, "any", true), IdRange { count: PART, ..DEFAULT });
+        let few = IdRange { uid: 100_000, gid: 300_000, count: 100_000 };
+        assert_eq!(part(few, "any", false), few);
+    }
+
+    #[test]
+    fn a_container_may_choose_where_it_makes_sense() {
+        let of = |by_default: bool, mode: &str, network: &str| {
+            let spec = ContainerSpec {
+                userns_mode: mode.to_owned(),
+                network_mode: network.to_owned(),
+                ..ContainerSpec::default()
+            };
+            Users { range: DEFAULT, by_default }.range(&spec)
+        };
+        assert_eq!(of(false, "", ""), Ok(None));
+        assert_eq!(of(true, "", ""), Ok(Some(DEFAULT)));
+        assert_eq!(of(true, "host", "host"), Ok(None));
+        assert_eq!(of(false, "remapped", "none"), Ok(Some(DEFAULT)));
+        assert!(of(true, "", "host").unwrap_err().contains("--userns host"));
+        assert!(of(false, "auto", "").unwrap_err().contains("host and remapped"));
+    }
+}
