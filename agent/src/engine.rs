@@ -1,12 +1,13 @@
 //! The container engine: runs this node's service tasks, standalone containers and builds.
 //!
 //! May depend on `host`, `config` and `cluster`. Each submodule may use only those before it in
-//! this order: `node`, `container`, `task`, `standalone`, `build`.
+//! this order: `node`, `container`, `task`, `standalone`, `build`, `ops`.
 
 pub(crate) mod build;
 mod caller;
 pub(crate) mod container;
 pub(crate) mod node;
+pub(crate) mod ops;
 pub(crate) mod standalone;
 pub(crate) mod task;
 

@@ -4,22 +4,47 @@
 
 pub(super) mod builds;
 pub(super) mod containers;
-pub(super) mod disk_usage;
 pub(super) mod images;
+mod status;
 pub(super) mod unlock;
 pub(super) mod volumes;
 
+use futures_util::TryStreamExt;
+use futures_util::stream::BoxStream;
 use tonic::transport::server::UdsConnectInfo;
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::engine::Caller;
+use crate::engine::ops::{OpError, OpStream};
+
+type Reply<T> = Result<Response<T>, Status>;
+type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
+
+/// Converts the result of an operation into a unary response.
+fn reply<T>(result: Result<T, OpError>) -> Reply<T> {
+    Ok(Response::new(result?))
+}
+
+/// Converts the result of an operation into a streaming response.
+fn reply_stream<T: 'static>(result: Result<OpStream<T>, OpError>) -> Reply<ResponseStream<T>> {
+    Ok(Response::new(Box::pin(result?.map_err(Status::from))))
+}
+
+/// Converts a streaming request into the input of an operation.
+fn input<T: 'static>(request: Request<Streaming<T>>) -> OpStream<T> {
+    Box::pin(request.into_inner().map_err(|status| OpError::Input {
+        message: status.message().to_owned(),
+        source: Box::new(status),
+    }))
+}
 
 /// Returns the handle that reports when the client of `request` disconnects.
-fn caller_of<T>(request: &tonic::Request<T>) -> Caller {
+fn caller_of<T>(request: &Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_default()
 }
 
 /// The process that has sent a request, where that is one of this host's.
-fn process_of<T>(request: &tonic::Request<T>) -> Option<i32> {
+fn process_of<T>(request: &Request<T>) -> Option<i32> {
     let peer = request.extensions().get::<UdsConnectInfo>()?.peer_cred?;
     peer.pid().filter(|pid| *pid > 0)
 }

@@ -34,7 +34,7 @@ use crate::host::opaque_arc::Handle;
 
 pub(crate) use cluster_view::ClusterView;
 pub(crate) use health_results::Checks;
-pub(crate) use leader_client::Uplink;
+pub(crate) use leader_client::{LeaderError, Uplink};
 pub(crate) use lease::Lease;
 pub(crate) use network::{Fabric, Local};
 pub(crate) use payload::Payloads;

@@ -46,6 +46,12 @@ use crate::host::opaque_arc::Handle;
 pub(crate) enum SingleError {
     #[error("no such container: {0}")]
     Missing(String),
+    #[error("{message}")]
+    ImageNotFound { name: String, message: String },
+    #[error("{message}")]
+    NameInUse { name: String, message: String },
+    #[error("container {0} is not running")]
+    NotRunning(String),
     #[error("{0}")]
     Invalid(String),
     #[error(transparent)]

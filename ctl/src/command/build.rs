@@ -12,7 +12,6 @@ pub(super) mod progress;
 mod request;
 pub(super) mod run;
 pub(super) mod secret;
-mod source_snippet;
 
 use std::process::ExitCode;
 

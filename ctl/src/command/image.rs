@@ -15,8 +15,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{
-    ImageSummary, ListContainersRequest, ListImagesRequest, PruneImagesRequest, RemoveImageRequest,
-    TagImageRequest, VerifyImagesRequest,
+    ImageSummary, ListImagesRequest, PruneImagesRequest, RemoveImageRequest, TagImageRequest,
+    VerifyImagesRequest,
 };
 use tonic::Code;
 
@@ -190,16 +190,6 @@ pub(super) async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode
         }
     }
     Ok(outcome.code)
-}
-
-/// Those of no container of this node.
-pub(super) async fn unused(client: &mut Client, all: bool) -> anyhow::Result<Vec<ImageSummary>> {
-    let request = ListContainersRequest { all: true, sizes: false };
-    let containers = client.containers.list_containers(request).await?.into_inner().containers;
-    let images = client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
-    let is_used = |image: &ImageSummary| containers.iter().any(|one| one.image_id == image.id);
-    let goes = |image: &ImageSummary| (all || image.tags.is_empty()) && !is_used(image);
-    Ok(images.into_iter().filter(goes).collect())
 }
 
 async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {

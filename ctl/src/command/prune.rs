@@ -1,11 +1,10 @@
 //! Which of the things that nothing uses go: `--filter` of the commands with `prune`.
 
-use std::collections::BTreeMap;
+use std::process::ExitCode;
 
 use clap::Args;
 use shoal_proto::{ByteSize, Timestamp};
 
-use super::filter::has_label;
 use crate::ui::{output, time};
 
 /// What has gone of a kind, in Docker's words.
@@ -16,6 +15,19 @@ pub(super) fn section(kind: &str, gone: &[String]) -> anyhow::Result<()> {
     output::line(format!("Deleted {kind}:"))?;
     gone.iter().try_for_each(output::line)?;
     output::line("")
+}
+
+/// Prints the removed objects and the errors. Returns a failure code if there are errors.
+pub(crate) fn report(
+    kind: &str,
+    removed: &[String],
+    errors: &[String],
+) -> anyhow::Result<ExitCode> {
+    for error in errors {
+        output::note(format_args!("error: {error}"));
+    }
+    section(kind, removed)?;
+    Ok(if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// The room that all of it took: the last line.
@@ -79,18 +91,6 @@ impl Only {
         });
         labels.collect()
     }
-
-    pub(super) fn takes(
-        &self,
-        labels: &BTreeMap<String, String>,
-        created: Option<&Timestamp>,
-    ) -> bool {
-        self.filter.iter().all(|rule| match rule {
-            Rule::Until(time) => created.map(order) < Some(order(time)),
-            Rule::Label(label) => has_label(labels, label),
-            Rule::NoLabel(label) => !has_label(labels, label),
-        })
-    }
 }
 
 fn order(time: &Timestamp) -> (i64, i32) {
@@ -102,19 +102,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_goes_has_the_labels_and_the_age() {
-        let labels = BTreeMap::from([("team".to_owned(), "a".to_owned())]);
-        let created = Timestamp { seconds: 1000, nanos: 0 };
-        let takes = |text: &str| {
-            let filter = text.split(' ').map(|text| rule(text).unwrap()).collect();
-            Only { filter }.takes(&labels, Some(&created))
+    fn parses_label_and_age_filters() {
+        let only = Only {
+            filter: ["label=team=a", "label!=other", "until=1h"]
+                .map(|text| rule(text).unwrap())
+                .into(),
         };
-        for text in ["label=team=a", "until=1001", "until=1h label=team", "label!=other"] {
-            assert!(takes(text), "{text}");
-        }
-        for text in ["label=team=b", "until=999", "label!=team", "label=team until=999"] {
-            assert!(!takes(text), "{text}");
-        }
+        assert_eq!([only.labels(), only.without_labels()], [["team=a"], ["other"]]);
         assert!(rule("until=yesterday").is_err() && rule("name=a").is_err());
         let only = Only { filter: vec![rule("until=9").unwrap(), rule("until=5").unwrap()] };
         assert_eq!(only.until().unwrap().seconds, 5);

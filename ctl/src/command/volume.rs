@@ -5,12 +5,14 @@ use std::process::ExitCode;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use shoal_proto::v1::{CreateVolumeRequest, ListVolumesRequest, Volume, VolumeRequest};
+use shoal_proto::v1::{
+    CreateVolumeRequest, ListVolumesRequest, PruneVolumesRequest, Volume, VolumeRequest,
+};
 use tonic::Code;
 
 use super::container::options::pairs;
 use super::filter::{Filter, has_label, pass, pattern, truth};
-use super::prune::{Only, section, total};
+use super::prune::{Only, report, total};
 use super::{Ids, inspect};
 use crate::client::Client;
 use crate::template::object;
@@ -117,8 +119,6 @@ fn matches(filters: &[Filter], volume: &Volume) -> bool {
     pass(filters, |Filter { key, value }| match *key {
         "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(volume.name.as_bytes())),
         "label" => has_label(&volume.labels, value),
-        "label!" => !has_label(&volume.labels, value),
-        "all" => true,
         "driver" => volume.driver == *value,
         _ => truth(value) == Some(volume.used_by.is_empty()),
     })
@@ -221,27 +221,24 @@ pub(super) async fn remove_unused(
     args: &Prune,
     freed: &mut u64,
 ) -> anyhow::Result<ExitCode> {
-    let request = ListVolumesRequest { sizes: true };
-    let volumes = client.volumes.list_volumes(request).await?.into_inner().volumes;
-    let (mut outcome, mut gone) = (Outcome::new(), Vec::new());
-    for volume in volumes.into_iter().filter(|volume| goes(args, volume)) {
-        let request = VolumeRequest { name: volume.name.clone() };
-        let removed = client.volumes.remove_volume(request).await;
-        // Somebody else may have been faster.
-        let is_gone = removed.as_ref().is_err_and(|status| status.code() == Code::NotFound);
-        if !is_gone && outcome.value(removed).is_some() {
-            gone.push(volume.name);
-            *freed += volume.size;
-        }
-    }
-    section("Volumes", &gone)?;
-    Ok(outcome.code)
+    let pruned = client.volumes.prune_volumes(prune_request(args)).await?.into_inner();
+    *freed += pruned.freed_bytes;
+    report("Volumes", &pruned.removed, &pruned.errors)
 }
 
-fn goes(args: &Prune, volume: &Volume) -> bool {
+fn prune_request(args: &Prune) -> PruneVolumesRequest {
     let is_all = |filter: &Filter| filter.key == "all" && truth(&filter.value) == Some(true);
     let all = args.all || args.filter.iter().any(is_all);
-    volume.used_by.is_empty() && (all || volume.anonymous) && matches(&args.filter, volume)
+    let values = |key| {
+        let filters = args.filter.iter().filter(|filter| filter.key == key);
+        filters.map(|filter| filter.value.clone()).collect()
+    };
+    PruneVolumesRequest {
+        all,
+        labels: values("label"),
+        without_labels: values("label!"),
+        name_patterns: values("name"),
+    }
 }
 
 #[cfg(test)]
@@ -290,21 +287,15 @@ mod tests {
     }
 
     #[test]
-    fn what_has_a_name_goes_only_when_all_shall_and_what_is_used_never() {
-        let volumes =
-            [volume("a", true, &[]), volume("b", false, &[]), volume("c", true, &["web"])];
-        for (words, expected) in [
-            ("ctl", vec!["a"]),
-            ("ctl --all", vec!["a", "b"]),
-            ("ctl -a --filter name=b", vec!["b"]),
-            ("ctl -a --filter label=other", vec![]),
-            ("ctl --filter all=1 --filter label!=other", vec!["a", "b"]),
-            ("ctl -a --filter label!=team", vec![]),
-        ] {
-            let args = Line::try_parse_from(words.split(' ')).unwrap().prune;
-            let gone = volumes.iter().filter(|volume| goes(&args, volume));
-            let gone: Vec<&str> = gone.map(|volume| volume.name.as_str()).collect();
-            assert_eq!(gone, expected, "{words}");
-        }
+    fn prune_flags_map_to_the_request() {
+        let request =
+            |line: &str| prune_request(&Line::try_parse_from(line.split(' ')).unwrap().prune);
+        assert_eq!(request("ctl"), PruneVolumesRequest::default());
+        assert!(request("ctl --all").all && request("ctl --filter all=1").all);
+        let filtered = request("ctl -a --filter name=a --filter label=b --filter label!=c");
+        assert_eq!(
+            [filtered.name_patterns, filtered.labels, filtered.without_labels],
+            [["a"], ["b"], ["c"]]
+        );
     }
 }

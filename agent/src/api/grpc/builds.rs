@@ -1,255 +1,50 @@
-//! Builds, for whoever has the socket.
+//! gRPC handlers of the `Builds` service.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::io;
-use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
-
-use bytes::Bytes;
-use shoal_image::PruneSteps;
-use shoal_image::build::{self, BuildError, Context, HostSocket, Listed};
-use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::build_context::Source;
-use shoal_proto::v1::build_progress::Progress;
-use shoal_proto::v1::build_request::Request as Part;
+use shoal_proto::v1;
 use shoal_proto::v1::builds_server::Builds;
-use shoal_proto::v1::{
-    BuildCacheEntry, BuildContext, BuildProgress, BuildRequest, BuildSpec, HeldFile,
-    ListBuildCacheRequest, ListBuildCacheResponse, ListedFile, PruneBuildCacheRequest,
-    PruneBuildCacheResponse,
-};
-use tokio::io::AsyncRead;
-use tokio::sync::mpsc;
-use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::io::StreamReader;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Streaming};
 
-use crate::api::grpc::process_of;
+use super::{Reply, ResponseStream, input, process_of, reply, reply_stream};
 use crate::engine::build::Commands;
 use crate::engine::node::Node;
+use crate::engine::ops::BuildOps;
 
-/// Messages that wait for the client; a build waits for it.
-const BACKLOG: usize = 64;
-/// Pieces of an archive that wait to be unpacked.
-const PIECES: usize = 8;
-/// What was used since then is spared unless all is to go.
-const LATELY: Duration = Duration::from_secs(24 * 3600);
-
-/// The node's builds, served.
+/// Serves [`BuildOps`] over gRPC.
 #[derive(Clone)]
 pub(crate) struct BuildsApi {
-    node: Node,
-    commands: Commands,
-    stop: CancellationToken,
+    ops: BuildOps,
 }
 
 impl BuildsApi {
-    /// All builds end with `stop`.
     pub(crate) fn new(node: Node, commands: Commands, stop: CancellationToken) -> Self {
-        Self { node, commands, stop }
+        Self { ops: BuildOps::new(node, commands, stop) }
     }
-}
-
-fn refused(error: &BuildError) -> Status {
-    let message = error.to_string();
-    match error {
-        BuildError::NotHeld(_) => Status::failed_precondition(message),
-        BuildError::Dockerfile(_) | BuildError::Request(_) => Status::invalid_argument(message),
-        BuildError::Stopped => Status::cancelled(message),
-        BuildError::Step(_)
-        | BuildError::Command { .. }
-        | BuildError::Image(_)
-        | BuildError::Cache { .. }
-        | BuildError::Context(_) => Status::unknown(message),
-    }
-}
-
-/// The writing ends of what is still to come, by the contexts' names.
-#[derive(Default)]
-struct Coming {
-    lists: BTreeMap<String, mpsc::Sender<Vec<ListedFile>>>,
-    archives: BTreeMap<String, mpsc::Sender<io::Result<Bytes>>>,
-}
-
-impl Coming {
-    fn archive(&mut self, context: &str) -> Box<dyn AsyncRead + Send + Unpin> {
-        let (sender, pieces) = mpsc::channel(PIECES);
-        self.archives.insert(context.to_owned(), sender);
-        Box::new(StreamReader::new(ReceiverStream::new(pieces)))
-    }
-}
-
-/// A context as whoever reads it needs it. `peer`: the caller's process.
-fn context(
-    name: &str,
-    context: BuildContext,
-    peer: Option<i32>,
-    node: &Node,
-    coming: &mut Coming,
-) -> Result<Context, Status> {
-    Ok(match context.source {
-        Some(Source::Folder(HeldFile { descriptor, device, inode, path })) => {
-            let Some(peer) = peer else { return Err(refused(&BuildError::NotHeld(path))) };
-            let held = PathBuf::from(format!("/proc/{peer}/fd/{descriptor}"));
-            let mut written = node.written.all();
-            let named = context.written.into_iter().map(OsString::from_vec);
-            written.folders.extend(named.map(PathBuf::from));
-            Context::Held { path: held, device, inode, name: path, written }
-        }
-        Some(Source::Sent(_)) => Context::Archive(coming.archive(name)),
-        Some(Source::Listed(folder)) => {
-            let (sender, files) = mpsc::channel(PIECES);
-            coming.lists.insert(name.to_owned(), sender);
-            Context::Listed(Listed { name: folder, files, archive: coming.archive(name) })
-        }
-        Some(Source::Url(url)) => Context::Url(url),
-        Some(Source::Image(image)) => Context::Image(image),
-        None => return Err(Status::invalid_argument(format!("the context {name:?} is nowhere"))),
-    })
-}
-
-/// Passes on the lists and archives that come, each to its own reader.
-async fn receive(mut parts: Streaming<BuildRequest>, coming: Coming) {
-    let Coming { mut lists, mut archives } = coming;
-    while !archives.is_empty() {
-        let part = match parts.next().await {
-            Some(Ok(BuildRequest { request: Some(Part::Archive(part)) })) => part,
-            Some(Ok(BuildRequest { request: Some(Part::List(part)) })) => {
-                if part.files.is_empty() {
-                    lists.remove(&part.context);
-                } else if let Some(reader) = lists.get(&part.context) {
-                    let _ = reader.send(part.files).await;
-                }
-                continue;
-            }
-            // Without its end, an archive is none.
-            _ => break,
-        };
-        if part.data.is_empty() {
-            archives.remove(&part.context);
-        } else if let Some(reader) = archives.get(&part.context) {
-            // One that nobody reads on has told why.
-            let _ = reader.send(Ok(part.data)).await;
-        }
-    }
-    drop(lists);
-    for reader in archives.into_values() {
-        let _ = reader.send(Err(io::ErrorKind::UnexpectedEof.into())).await;
-    }
-}
-
-fn request(
-    node: &Node,
-    mut spec: BuildSpec,
-    peer: Option<i32>,
-) -> Result<(build::BuildRequest, Coming), Status> {
-    let mut coming = Coming::default();
-    let mut contexts = BTreeMap::new();
-    let main = spec.context.take().map(|context| (String::new(), context));
-    for (name, given) in main.into_iter().chain(std::mem::take(&mut spec.additional_contexts)) {
-        let given = context(&name, given, peer, node, &mut coming)?;
-        contexts.insert(name, given);
-    }
-    let mut ssh = BTreeMap::new();
-    for agent in std::mem::take(&mut spec.ssh) {
-        // As its caller sees it.
-        let root = peer.map_or_else(|| "/".to_owned(), |peer| format!("/proc/{peer}/root"));
-        let path = Path::new(&root).join(agent.socket.trim_start_matches('/'));
-        ssh.insert(agent.id, HostSocket { path, identity: (agent.device, agent.inode) });
-    }
-    let logins = node.logins(std::mem::take(&mut spec.logins).into_values());
-    Ok((build::BuildRequest { spec, contexts, logins, ssh }, coming))
 }
 
 #[tonic::async_trait]
 impl Builds for BuildsApi {
-    type BuildStream = ReceiverStream<Result<BuildProgress, Status>>;
+    type BuildStream = ResponseStream<v1::BuildProgress>;
 
     async fn build(
         &self,
-        call: Request<Streaming<BuildRequest>>,
-    ) -> Result<Response<Self::BuildStream>, Status> {
-        let peer = process_of(&call);
-        let mut parts = call.into_inner();
-        let first = parts.next().await.transpose()?.and_then(|first| first.request);
-        let Some(Part::Spec(spec)) = first else {
-            return Err(Status::invalid_argument("a build begins with what to build"));
-        };
-        let (request, coming) = request(&self.node, spec, peer)?;
-        let (images, stop) = (self.node.images.clone(), self.stop.clone());
-        let runner = Arc::new(self.commands.clone());
-        let (sender, stream) = mpsc::channel(BACKLOG);
-        tokio::spawn(async move {
-            let (progress, mut told) = mpsc::channel(BACKLOG);
-            let tell = async {
-                while let Some(progress) = told.recv().await {
-                    if sender.send(Ok(progress)).await.is_err() {
-                        break;
-                    }
-                }
-            };
-            let work = async {
-                let _receive = AbortOnDropHandle::new(tokio::spawn(receive(parts, coming)));
-                images.build(runner, request, progress).await
-            };
-            let built = tokio::select! {
-                (built, ()) = async { tokio::join!(work, tell) } => built,
-                // The client went away, and so does all that was begun for it.
-                () = sender.closed() => return,
-                () = stop.cancelled() => Err(BuildError::Stopped),
-            };
-            let last = built.map(|done| BuildProgress { progress: Some(Progress::Done(done)) });
-            // Gone meanwhile: nobody to tell.
-            let _ = sender.send(last.map_err(|error| refused(&error))).await;
-        });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        request: Request<Streaming<v1::BuildRequest>>,
+    ) -> Reply<Self::BuildStream> {
+        let process = process_of(&request);
+        reply_stream(self.ops.build(input(request), process).await)
     }
 
     async fn list_build_cache(
         &self,
-        _request: Request<ListBuildCacheRequest>,
-    ) -> Result<Response<ListBuildCacheResponse>, Status> {
-        let list = self.node.images.build_cache().await;
-        let (steps, folders) = list.map_err(|error| Status::unknown(error.to_string()))?;
-        let steps = steps.into_iter().map(|step| BuildCacheEntry {
-            id: step.id.short().to_owned(),
-            description: step.description,
-            kind: "step".to_owned(),
-            size_bytes: step.size,
-            created_at: Some(timestamp(step.created)),
-            used_at: Some(timestamp(step.used)),
-            uses: step.uses,
-            in_use: step.in_use,
-        });
-        let folders = folders.into_iter().map(|folder| BuildCacheEntry {
-            id: folder.id,
-            description: folder.name,
-            kind: if folder.is_context { "source" } else { "mount" }.to_owned(),
-            size_bytes: folder.size,
-            created_at: Some(timestamp(folder.created)),
-            used_at: Some(timestamp(folder.used)),
-            uses: 0,
-            in_use: folder.in_use,
-        });
-        Ok(Response::new(ListBuildCacheResponse { entries: steps.chain(folders).collect() }))
+        _: Request<v1::ListBuildCacheRequest>,
+    ) -> Reply<v1::ListBuildCacheResponse> {
+        reply(self.ops.list_build_cache().await)
     }
 
     async fn prune_build_cache(
         &self,
-        request: Request<PruneBuildCacheRequest>,
-    ) -> Result<Response<PruneBuildCacheResponse>, Status> {
-        let PruneBuildCacheRequest { all, until, keep_bytes } = request.into_inner();
-        let lately = || SystemTime::now().checked_sub(LATELY).filter(|_| !all);
-        let until = until.as_ref().map(system_time).or_else(lately);
-        let pruned =
-            self.node.images.prune_build_cache(PruneSteps { until, keep_bytes }, all).await;
-        let (removed, freed_bytes) = pruned.map_err(|error| Status::unknown(error.to_string()))?;
-        Ok(Response::new(PruneBuildCacheResponse { removed, freed_bytes }))
+        request: Request<v1::PruneBuildCacheRequest>,
+    ) -> Reply<v1::PruneBuildCacheResponse> {
+        reply(self.ops.prune_build_cache(request.into_inner()).await)
     }
 }

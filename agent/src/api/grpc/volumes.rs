@@ -1,226 +1,55 @@
-//! The node's volumes, and who has them.
+//! gRPC handlers of the `Volumes` service.
 
-use std::collections::BTreeSet;
-use std::path::Path;
-
-use shoal_proto::api::time::timestamp;
-use shoal_proto::spec::volume::without_secrets;
 use shoal_proto::v1;
 use shoal_proto::v1::volumes_server::Volumes;
-use shoal_proto::v1::{ContainerSpec, MountType, Task};
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
-use super::disk_usage;
-use crate::api::grpc::caller_of;
-use crate::engine::node::{Node, Volume, VolumeError};
+use super::{Reply, caller_of, reply};
+use crate::engine::ops::VolumeOps;
 use crate::engine::standalone::Singles;
-use crate::engine::task;
 
-/// The node's volumes, served.
+/// Serves [`VolumeOps`] over gRPC.
 #[derive(Clone)]
 pub(crate) struct VolumesApi {
-    singles: Singles,
+    ops: VolumeOps,
 }
 
 impl VolumesApi {
     pub(crate) fn new(singles: Singles) -> Self {
-        Self { singles }
-    }
-
-    /// Runs what reads and changes folders.
-    async fn blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Singles) -> Result<T, VolumeError> + Send + 'static,
-    ) -> Result<Response<T>, Status> {
-        let singles = self.singles.clone();
-        let done = tokio::task::spawn_blocking(move || work(&singles)).await;
-        let done =
-            done.map_err(|error| Status::internal(format!("the work ended early: {error}")))?;
-        Ok(Response::new(done?))
-    }
-}
-
-impl From<VolumeError> for Status {
-    fn from(error: VolumeError) -> Self {
-        let message = error.to_string();
-        match error {
-            VolumeError::Name(_) | VolumeError::Options { .. } => Self::invalid_argument(message),
-            VolumeError::Missing(_) | VolumeError::External(_) => Self::not_found(message),
-            VolumeError::InUse { .. }
-            | VolumeError::Differs(_)
-            | VolumeError::HasFiles { .. }
-            | VolumeError::Held { .. }
-            | VolumeError::Changed(_) => Self::failed_precondition(message),
-            VolumeError::Files { .. } | VolumeError::Mount { .. } => Self::unknown(message),
-        }
+        Self { ops: VolumeOps::new(singles) }
     }
 }
 
 #[tonic::async_trait]
 impl Volumes for VolumesApi {
-    async fn create_volume(
-        &self,
-        request: Request<v1::CreateVolumeRequest>,
-    ) -> Result<Response<v1::Volume>, Status> {
-        let v1::CreateVolumeRequest { name, labels, options } = request.into_inner();
-        self.blocking(move |singles| {
-            let node = singles.node();
-            let is_new = node.volumes.find(&name).is_err();
-            let made = node.volumes.create(&name, &labels, &options)?;
-            node.volumes.sync(&name)?;
-            if is_new {
-                note(singles, "create", &made.name);
-            }
-            Ok(wire(node, made, &users(singles)?))
-        })
-        .await
+    async fn create_volume(&self, request: Request<v1::CreateVolumeRequest>) -> Reply<v1::Volume> {
+        reply(self.ops.create_volume(request.into_inner()).await)
     }
 
     async fn list_volumes(
         &self,
         request: Request<v1::ListVolumesRequest>,
-    ) -> Result<Response<v1::ListVolumesResponse>, Status> {
+    ) -> Reply<v1::ListVolumesResponse> {
         let caller = caller_of(&request);
-        let sizes = request.into_inner().sizes;
-        self.blocking(move |singles| {
-            let (node, users) = (singles.node(), users(singles)?);
-            let all = node.volumes.all()?.into_iter();
-            let mut volumes: Vec<v1::Volume> =
-                all.map(|volume| wire(node, volume, &users)).collect();
-            for volume in volumes.iter_mut().filter(|volume| sizes && volume.options.is_empty()) {
-                volume.size =
-                    disk_usage::bytes(Path::new(&volume.mountpoint), || !caller.is_gone());
-            }
-            Ok(v1::ListVolumesResponse { volumes })
-        })
-        .await
+        reply(self.ops.list_volumes(request.into_inner(), caller).await)
     }
 
-    async fn inspect_volume(
-        &self,
-        request: Request<v1::VolumeRequest>,
-    ) -> Result<Response<v1::Volume>, Status> {
-        let name = request.into_inner().name;
-        self.blocking(move |singles| {
-            let node = singles.node();
-            Ok(wire(node, node.volumes.find(&name)?, &users(singles)?))
-        })
-        .await
+    async fn inspect_volume(&self, request: Request<v1::VolumeRequest>) -> Reply<v1::Volume> {
+        reply(self.ops.inspect_volume(request.into_inner()).await)
     }
 
     async fn remove_volume(
         &self,
         request: Request<v1::VolumeRequest>,
-    ) -> Result<Response<v1::RemoveVolumeResponse>, Status> {
-        let name = request.into_inner().name;
-        self.blocking(move |singles| {
-            let of = || Ok(users_of(&name, &users(singles)?));
-            singles.node().volumes.remove(&name, of)?;
-            note(singles, "destroy", &name);
-            singles.node().volumes.sync(&name)?;
-            Ok(v1::RemoveVolumeResponse {})
-        })
-        .await
+    ) -> Reply<v1::RemoveVolumeResponse> {
+        reply(self.ops.remove_volume(request.into_inner()).await)
     }
-}
 
-fn note(singles: &Singles, action: &str, name: &str) {
-    let driver = ("driver".to_owned(), "local".to_owned());
-    singles.history().add("volume", action, (name, ""), [driver]);
-}
-
-fn wire(node: &Node, mut volume: Volume, users: &[User]) -> v1::Volume {
-    if let Some(options) = volume.options.get_mut("o") {
-        *options = without_secrets(options);
-    }
-    v1::Volume {
-        driver: "local".to_owned(),
-        mountpoint: node.volumes.mountpoint(&volume.name).display().to_string(),
-        labels: volume.labels,
-        options: volume.options,
-        created_at: volume.created.map(timestamp),
-        anonymous: volume.is_anonymous,
-        used_by: users_of(&volume.name, users),
-        name: volume.name,
-        size: 0,
-    }
-}
-
-/// A container, or a task that is not over.
-struct User {
-    name: String,
-    /// Those that it names, and those without a name that it has.
-    volumes: BTreeSet<String>,
-}
-
-impl User {
-    fn new(name: String, own: Vec<String>, spec: &ContainerSpec) -> Self {
-        let mounts = spec.mounts.iter().filter(|mount| mount.r#type() == MountType::Volume);
-        let volumes = mounts.map(|mount| mount.source.clone()).chain(own).collect();
-        Self { name, volumes }
-    }
-}
-
-fn users_of(volume: &str, users: &[User]) -> Vec<String> {
-    let users = users.iter().filter(|user| user.volumes.contains(volume));
-    let names: BTreeSet<&String> = users.map(|user| &user.name).collect();
-    names.into_iter().cloned().collect()
-}
-
-/// All that are on the node.
-fn users(singles: &Singles) -> Result<Vec<User>, VolumeError> {
-    let node = singles.node();
-    let mut owned = node.volumes.by_user()?;
-    let mut own = |container: &str| owned.remove(container).unwrap_or_default();
-    let mut users = Vec::new();
-    for single in singles.all() {
-        let spec = single.record().config.unwrap_or_default().spec.unwrap_or_default();
-        users.push(User::new(single.name(), own(&single.id), &spec));
-    }
-    let leaving: Vec<Task> = node.leaving().values().cloned().collect();
-    for mut task in task::all(node).into_iter().chain(leaving) {
-        let name = format!("{}.{}", task.service_name, task.slot);
-        let is_over =
-            node.statuses.status(&task.id).is_some_and(|status| status.state().is_terminal());
-        if is_over && !node.images.has_snapshot(&task.id) {
-            // An update or a rollback goes on with those without a name, whatever has become of the layer.
-            if !task.spent {
-                users.push(User::new(name, own(&task.id), &ContainerSpec::default()));
-            }
-            continue;
-        }
-        // With a placeholder that means nothing it gets no container.
-        let _ = task::fill_in(node, &mut task);
-        let spec = task.spec.unwrap_or_default().container.unwrap_or_default();
-        users.push(User::new(name, own(&task.id), &spec));
-    }
-    Ok(users)
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_proto::v1::Mount;
-
-    use super::*;
-
-    #[test]
-    fn a_volume_is_used_by_who_names_it_or_had_it_made() {
-        let mount = |kind: MountType, source: &str| {
-            let mut mount = Mount { source: source.to_owned(), ..Mount::default() };
-            mount.set_type(kind);
-            mount
-        };
-        let mounts = vec![
-            mount(MountType::Volume, "data"),
-            mount(MountType::Volume, ""),
-            mount(MountType::Bind, "/srv"),
-        ];
-        let spec = ContainerSpec { mounts, ..ContainerSpec::default() };
-        let users = [User::new("web".to_owned(), vec!["id7-1".to_owned()], &spec)];
-        for (volume, expected) in
-            [("data", true), ("id7-1", true), ("id77-1", false), ("/srv", false), ("data2", false)]
-        {
-            assert_eq!(!users_of(volume, &users).is_empty(), expected, "{volume}");
-        }
+    async fn prune_volumes(
+        &self,
+        request: Request<v1::PruneVolumesRequest>,
+    ) -> Reply<v1::PruneVolumesResponse> {
+        let caller = caller_of(&request);
+        reply(self.ops.prune_volumes(request.into_inner(), caller).await)
     }
 }

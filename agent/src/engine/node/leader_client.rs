@@ -6,12 +6,26 @@ use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{PlaceContainerRequest, PlaceContainerResponse};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::Code;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 /// A new leader is found in less.
 const PATIENCE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(50);
+
+/// Why a request to the leader failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LeaderError {
+    /// The request is malformed or names an object that does not exist.
+    #[error("{0}")]
+    Invalid(String),
+    /// The state of the cluster does not allow the request.
+    #[error("{0}")]
+    Conflict(String),
+    /// The leader is unreachable or could not carry out the request.
+    #[error("{0}")]
+    Failed(String),
+}
 
 #[derive(Default)]
 pub(crate) struct Uplink {
@@ -48,13 +62,13 @@ impl Uplink {
     pub(crate) async fn place(
         &self,
         request: &PlaceContainerRequest,
-    ) -> Result<PlaceContainerResponse, Status> {
+    ) -> Result<PlaceContainerResponse, LeaderError> {
         let deadline = Instant::now() + PATIENCE;
         let mut channels = self.channel.subscribe();
         let mut last = "no manager is in reach".to_owned();
         loop {
             let Ok(channel) = timeout_at(deadline, channels.wait_for(Option::is_some)).await else {
-                return Err(Status::unavailable(last));
+                return Err(LeaderError::Failed(last));
             };
             // The sender is in `self`.
             let Some(channel) = channel.ok().and_then(|channel| channel.clone()) else { continue };
@@ -70,11 +84,18 @@ impl Uplink {
                 {
                     status.message().clone_into(&mut last);
                 }
-                Ok(Err(status)) => return Err(status),
-                Err(_) => return Err(Status::unavailable("the managers do not answer")),
+                Ok(Err(status)) => {
+                    let message = status.message().to_owned();
+                    return Err(match status.code() {
+                        Code::NotFound | Code::InvalidArgument => LeaderError::Invalid(message),
+                        Code::FailedPrecondition => LeaderError::Conflict(message),
+                        _ => LeaderError::Failed(message),
+                    });
+                }
+                Err(_) => return Err(LeaderError::Failed("the managers do not answer".to_owned())),
             }
             if Instant::now() > deadline {
-                return Err(Status::unavailable(last));
+                return Err(LeaderError::Failed(last));
             }
             sleep(RETRY).await;
         }

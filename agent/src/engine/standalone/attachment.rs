@@ -13,9 +13,9 @@ use shoal_proto::v1::{
     NetworkAttachmentSpec, PlaceContainerRequest,
 };
 use tokio::task::JoinHandle;
-use tonic::Code;
 
 use super::{Single, SingleError, Singles, lock};
+use crate::engine::node::LeaderError;
 use crate::engine::{container, task};
 
 /// From when the managers have given an address until they have told this node of the network.
@@ -154,14 +154,11 @@ impl Singles {
         if wanted.networks.is_empty() && record.networks.is_empty() {
             return Ok(Vec::new());
         }
-        let placed = self.node().uplink.place(&wanted).await.map_err(|status| {
-            let message = status.message().to_owned();
-            match status.code() {
-                Code::NotFound | Code::InvalidArgument => SingleError::Invalid(message),
-                Code::FailedPrecondition => SingleError::Conflict(message),
-                _ => SingleError::Failed(format!(
-                    "the managers give no place on the network: {message}"
-                )),
+        let placed = self.node().uplink.place(&wanted).await.map_err(|error| match error {
+            LeaderError::Invalid(message) => SingleError::Invalid(message),
+            LeaderError::Conflict(message) => SingleError::Conflict(message),
+            LeaderError::Failed(message) => {
+                SingleError::Failed(format!("the managers give no place on the network: {message}"))
             }
         })?;
         Ok(placed.networks)

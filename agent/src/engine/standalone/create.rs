@@ -47,11 +47,12 @@ impl Singles {
             if let Ok(other) = self.find(&config.name)
                 && other.name() == config.name
             {
-                return Err(SingleError::Conflict(format!(
+                let message = format!(
                     "the name {:?} is that of container {}; remove or rename that first",
                     config.name,
                     container::short(&other.id)
-                )));
+                );
+                return Err(SingleError::NameInUse { name: config.name.clone(), message });
             }
         }
         let _being_made = BeingMade::new(self, &id);
@@ -132,10 +133,13 @@ impl Singles {
         let reference = || Reference::from_str(name).map_err(|error| invalid(&error));
         match (pull, here) {
             ("" | "missing" | "never", Some(image)) => Ok(image),
-            ("never", None) => Err(SingleError::Failed(match &wanted {
-                None => format!("no such image: {name}"),
-                Some(wanted) => format!("no such image for {wanted}: {name}"),
-            })),
+            ("never", None) => Err(SingleError::ImageNotFound {
+                name: name.to_owned(),
+                message: match &wanted {
+                    None => format!("no such image: {name}"),
+                    Some(wanted) => format!("no such image for {wanted}: {name}"),
+                },
+            }),
             ("" | "missing", None) | ("always", _) => {
                 let platform = wanted.unwrap_or_else(Platform::host);
                 let logins = self.node().logins(login);
@@ -153,7 +157,8 @@ impl Singles {
         let name = name::bare(name);
         name::check(name).map_err(SingleError::Invalid)?;
         if self.is_taken(name) {
-            return Err(SingleError::Conflict(format!("the name {name:?} is taken")));
+            let message = format!("the name {name:?} is taken");
+            return Err(SingleError::NameInUse { name: name.to_owned(), message });
         }
         let old = single.name();
         self.change(single, |record| {

@@ -13,14 +13,13 @@ use shoal_proto::v1::{
 };
 use tokio::sync::watch;
 use tokio_stream::Stream;
-use tonic::Status;
 
 use super::{Single, Singles, lock};
 
 /// So many are remembered.
 const KEPT: usize = 10_000;
 
-type Entries = Pin<Box<dyn Stream<Item = Result<HistoryEntry, Status>> + Send>>;
+type Entries = Pin<Box<dyn Stream<Item = HistoryEntry> + Send>>;
 
 #[derive(Default)]
 pub(crate) struct History {
@@ -85,7 +84,7 @@ impl History {
                 for entry in self.after(last) {
                     last = entry.number;
                     if is_wanted(&entry) {
-                        yield Ok((*entry).clone());
+                        yield (*entry).clone();
                     }
                 }
                 if left.as_ref().is_some_and(Result::is_err) {
@@ -209,7 +208,7 @@ mod tests {
             let now = Some(timestamp(SystemTime::now()));
             let since = since.then(|| timestamp(UNIX_EPOCH));
             let request = WatchHistoryRequest { since, until: now, after };
-            Arc::clone(&history).watch(request).map(|entry| entry.unwrap()).collect::<Vec<_>>()
+            Arc::clone(&history).watch(request).collect::<Vec<_>>()
         };
         let first = watch(true, 0).await;
         assert_eq!(first.len(), 1);
@@ -220,6 +219,6 @@ mod tests {
         let request = WatchHistoryRequest::default();
         let mut live = Arc::clone(&history).watch(request);
         let (came, ()) = tokio::join!(live.next(), async { add("c") });
-        assert_eq!(came.unwrap().unwrap().name, "c");
+        assert_eq!(came.unwrap().name, "c");
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn pending(grace: Option<Duration>, signal: Option<i32>) -> PendingSt
 }
 
 fn not_running(single: &Single) -> SingleError {
-    SingleError::Conflict(format!("container {} is not running", single.name()))
+    SingleError::NotRunning(single.name())
 }
 
 impl Singles {
@@ -206,9 +206,9 @@ impl Singles {
             true => (ContainerStatus::Running, ContainerStatus::Paused),
             false => (ContainerStatus::Paused, ContainerStatus::Running),
         };
-        let refused = || {
-            let word = if paused { "not running" } else { "not paused" };
-            SingleError::Conflict(format!("container {} is {word}", single.name()))
+        let refused = || match paused {
+            true => SingleError::NotRunning(single.name()),
+            false => SingleError::Conflict(format!("container {} is not paused", single.name())),
         };
         if single.state().status() != from {
             return Err(refused());

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use shoal_proto::text::excerpt::excerpt;
 use shoal_proto::v1::build_output::Kind;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::{BuildDone, BuildSpec, BuildWarning};
@@ -17,7 +18,6 @@ use super::context::{Contexts, Source};
 use super::export::Export;
 use super::progress::{Display, Style};
 use super::request::call;
-use super::source_snippet;
 use crate::client::Client;
 use crate::host::credentials;
 use crate::host::untrusted_path::Foreign;
@@ -43,6 +43,11 @@ pub(in crate::command) struct Job {
     pub(super) export: Export,
     /// On the way to where that goes.
     pub(super) foreign: Foreign,
+}
+
+/// Removes terminal escape sequences from a message, which may quote a command's output.
+fn plain_lines(message: &str) -> String {
+    message.split('\n').map(output::plain).collect::<Vec<_>>().join("\n")
 }
 
 impl Job {
@@ -77,17 +82,6 @@ impl Job {
         self.spec.logins = credentials::at(|registry| !is_known || is_named(registry));
     }
 
-    /// What the agent has said, with the lines that it is about.
-    fn explain(&self, words: &str) -> String {
-        // A command's last output may be among them.
-        let lines: Vec<String> = words.split('\n').map(output::plain).collect();
-        let words = lines.join("\n");
-        match &self.spec.dockerfile {
-            Some(text) => source_snippet::around(&words, &self.spec.dockerfile_name, text),
-            None => words,
-        }
-    }
-
     fn warning(&self, warning: &BuildWarning) -> String {
         let BuildWarning { rule, message, line, column } = warning;
         // It is not about the Dockerfile.
@@ -98,7 +92,11 @@ impl Job {
             "" => "Dockerfile",
             name => name,
         };
-        format!("{name}:{line}:{}: {rule}: {message}", (*column).max(1))
+        let mut lines = vec![format!("{name}:{line}:{}: {rule}: {message}", (*column).max(1))];
+        if let Some(text) = &self.spec.dockerfile {
+            lines.extend(excerpt(text, *line as usize, *column as usize));
+        }
+        lines.join("\n")
     }
 }
 
@@ -158,10 +156,10 @@ pub(in crate::command) async fn build(
             }
             Some(ended) = running.join_next() => match ended? {
                 (number, Ok(done)) => made[number] = Some(done),
-                (number, Err(error)) => {
+                (_, Err(error)) => {
                     display.end();
                     return Err(match error.downcast::<Status>() {
-                        Ok(status) => anyhow!(jobs[number].explain(status.message())),
+                        Ok(status) => anyhow!(plain_lines(status.message())),
                         Err(error) => error,
                     });
                 }
@@ -205,7 +203,7 @@ fn tell(
     if jobs.iter().any(|job| job.spec.check) {
         for (job, warnings) in jobs.iter().zip(warnings) {
             for warning in warnings {
-                output::lines(&job.explain(&job.warning(warning)))?;
+                output::lines(&plain_lines(&job.warning(warning)))?;
             }
         }
         let count = warnings.iter().flatten().count();

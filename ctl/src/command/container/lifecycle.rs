@@ -8,9 +8,8 @@ use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::ProtoDuration;
 use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::{
-    ContainerRequest, ContainerRestartPolicy, ContainerStatus, KillContainerRequest,
-    ListContainersRequest, RemoveContainerRequest, RenameContainerRequest, StopContainerRequest,
-    UpdateContainerRequest,
+    ContainerRequest, ContainerRestartPolicy, KillContainerRequest, PruneContainersRequest,
+    RemoveContainerRequest, RenameContainerRequest, StopContainerRequest, UpdateContainerRequest,
 };
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
@@ -23,7 +22,7 @@ use super::run::{Keys, attach_to};
 use super::session::Session;
 use super::{Names, look};
 use crate::client::Client;
-use crate::command::prune::{Only, section, total};
+use crate::command::prune::{Only, report, total};
 use crate::ui::batch::Outcome;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
@@ -293,23 +292,12 @@ pub(in crate::command) async fn remove_stopped(
     only: &Only,
     freed: &mut u64,
 ) -> anyhow::Result<ExitCode> {
-    let request = ListContainersRequest { all: true, sizes: true };
-    let listed = client.containers.list_containers(request).await?.into_inner().containers;
-    let (mut outcome, mut gone) = (Outcome::new(), Vec::new());
-    for container in listed.into_iter().filter(|one| one.task_id.is_empty()) {
-        let status = container.state.clone().unwrap_or_default().status();
-        let is_over = matches!(status, ContainerStatus::Created | ContainerStatus::Exited);
-        if !is_over || !only.takes(&container.labels, container.created_at.as_ref()) {
-            continue;
-        }
-        let id = container.id;
-        let request =
-            RemoveContainerRequest { container: id.clone(), force: false, volumes: false };
-        if outcome.value(client.containers.remove_container(request).await).is_some() {
-            gone.push(id);
-            *freed += container.own_size.unwrap_or(0);
-        }
-    }
-    section("Containers", &gone)?;
-    Ok(outcome.code)
+    let request = PruneContainersRequest {
+        until: only.until(),
+        labels: only.labels(),
+        without_labels: only.without_labels(),
+    };
+    let pruned = client.containers.prune_containers(request).await?.into_inner();
+    *freed += pruned.freed_bytes;
+    report("Containers", &pruned.removed, &pruned.errors)
 }

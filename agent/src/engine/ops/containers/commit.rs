@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use shoal_image::{CommitOptions, ImageError, Reference};
+use shoal_image::{CommitOptions, Reference};
 use shoal_proto::v1::CommitContainerRequest;
 use shoal_runtime::{Runtime, mount_points};
-use tonic::Status;
 
-use super::{Target, runtime_error};
+use super::Target;
 use crate::engine::node::Node;
+use crate::engine::ops::OpError;
 use crate::engine::{Caller, container, task};
 
 /// One for each task that is being committed: the end of one commit would let it go on during another.
@@ -33,12 +33,10 @@ pub(super) async fn commit(
     target: &Target,
     request: CommitContainerRequest,
     caller: &Caller,
-) -> Result<String, Status> {
+) -> Result<String, OpError> {
     let reference = match request.reference.as_str() {
         "" => None,
-        name => {
-            Some(Reference::from_str(name).map_err(|e| Status::invalid_argument(e.to_string()))?)
-        }
+        name => Some(Reference::from_str(name)?),
     };
     let (image, spec, ports) = match target {
         Target::Single(single) => {
@@ -47,22 +45,22 @@ pub(super) async fn commit(
             (record.image_config, config.spec.unwrap_or_default(), config.ports)
         }
         Target::Task(task) => {
-            let of = node.images.snapshot(&task.id).await.map_err(|error| refused(&error))?;
+            let of = node.images.snapshot(&task.id).await?;
             let image = of.and_then(|(_, image)| image);
             let details = match &image {
                 Some(image) => node.images.details(image.id.as_str()).await,
                 None => Ok(None),
             };
-            let config = details.map_err(|error| refused(&error))?.map(|details| details.config);
-            let spec = task::described(node, task).map_err(Status::unknown)?;
+            let config = details?.map(|details| details.config);
+            let spec = task::described(node, task).map_err(OpError::Failed)?;
             (config.unwrap_or_default(), spec, Vec::new())
         }
     };
     let config = container::committed(&image, &spec, &ports).map_err(|error| {
-        Status::unknown(format!("the container's image configuration: {error}"))
+        OpError::Failed(format!("the container's image configuration: {error}"))
     })?;
     let (rootfs, _) = super::files::snapshot(node, target.id()).await?;
-    let given = mount_points(&rootfs).map_err(|error| Status::unknown(error.to_string()))?;
+    let given = mount_points(&rootfs).map_err(|error| OpError::Failed(error.to_string()))?;
     let options = CommitOptions {
         config,
         reference,
@@ -80,23 +78,13 @@ pub(super) async fn commit(
     };
     let committed = tokio::select! {
         committed = node.images.commit(id, options) => committed,
-        () = caller.gone() => return Err(Status::cancelled("nobody waits for the image any more")),
+        () = caller.gone() => return Err(OpError::Cancelled("nobody waits for the image any more".to_owned())),
     };
     drop(halted);
-    let image = committed.map_err(|error| refused(&error))?;
+    let image = committed?;
     // The container may be removed next: a power cut would then cost both.
-    node.images.settle().await.map_err(|error| refused(&error))?;
+    node.images.settle().await?;
     Ok(image.id.to_string())
-}
-
-fn refused(error: &ImageError) -> Status {
-    match error {
-        ImageError::NewName(_) | ImageError::Instruction(_) => {
-            Status::invalid_argument(error.to_string())
-        }
-        ImageError::NoSnapshot(_) => Status::failed_precondition("the container's files are gone"),
-        _ => Status::unknown(error.to_string()),
-    }
 }
 
 /// A container whose processes stand still while its files are read.
@@ -106,11 +94,11 @@ struct Halted {
 }
 
 impl Halted {
-    async fn new(runtime: &Runtime, id: &str) -> Result<Self, Status> {
+    async fn new(runtime: &Runtime, id: &str) -> Result<Self, OpError> {
         let halted = Self { runtime: runtime.clone(), id: id.to_owned() };
         let (runtime, id) = (runtime.clone(), id.to_owned());
         let paused = container::blocking(move || runtime.pause(&id, true)).await;
-        paused.map(|()| halted).map_err(|error| runtime_error(&error))
+        paused.map(|()| halted).map_err(OpError::from)
     }
 }
 

@@ -8,9 +8,9 @@ use shoal_proto::v1::{
     ContainerStatsEntry, ContainerStatsRequest, ContainerStatsResponse, ContainerSummary,
 };
 use shoal_runtime::Usage;
-use tonic::Status;
 
-use super::{ContainersApi, Events, inspect};
+use super::{ContainerOps, inspect};
+use crate::engine::ops::{OpError, OpStream};
 use crate::engine::standalone::Singles;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -19,9 +19,9 @@ const PERIOD: Duration = Duration::from_secs(1);
 type Seen = BTreeMap<String, (Instant, u64)>;
 
 pub(super) fn stream(
-    api: &ContainersApi,
+    api: &ContainerOps,
     request: ContainerStatsRequest,
-) -> Result<Events<ContainerStatsResponse>, Status> {
+) -> Result<OpStream<ContainerStatsResponse>, OpError> {
     let mut chosen = Vec::new();
     for name in &request.containers {
         chosen.push(api.target(name)?.id().to_owned());

@@ -1,11 +1,12 @@
 //! The execs that a client is attached to: a signal finds them by the number that the client was
 //! told. It has a request of its own, as input that nobody reads would hold it up.
 
+use crate::engine::ops::OpError;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use shoal_runtime::ExecProcess;
-use tonic::Status;
 
 #[derive(Clone, Default)]
 pub(super) struct Execs {
@@ -31,14 +32,14 @@ impl Execs {
         Entry { execs: self.clone(), number }
     }
 
-    pub(super) fn signal(&self, container: &str, number: u32, signal: i32) -> Result<(), Status> {
+    pub(super) fn signal(&self, container: &str, number: u32, signal: i32) -> Result<(), OpError> {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         match running.get(&number) {
             Some(exec) if exec.container == container => exec
                 .process
                 .signal(signal)
-                .map_err(|error| Status::failed_precondition(format!("signal the exec: {error}"))),
-            _ => Err(Status::not_found(format!("no exec {number} in the container"))),
+                .map_err(|error| OpError::Conflict(format!("signal the exec: {error}"))),
+            _ => Err(OpError::ExecNotFound(number)),
         }
     }
 }

@@ -10,8 +10,8 @@ use shoal_proto::v1::{
     InspectContainerResponse, InterfaceSpec, MountType, Network, NetworkSpec, Task, TaskState,
 };
 
-use crate::api::grpc::disk_usage;
 use crate::engine::node::{Node, is_by_name};
+use crate::engine::ops::directory_size;
 use crate::engine::standalone::{self, Attached, Single, Singles, shown_ports};
 use crate::engine::{Caller, container, task};
 
@@ -212,7 +212,7 @@ pub(super) async fn add_size(node: &Node, summary: &mut ContainerSummary, caller
     }
     let Ok(Some((snapshot, image))) = node.images.snapshot(&summary.id).await else { return };
     let caller = caller.clone();
-    let own = move || disk_usage::bytes(&snapshot.upper, || !caller.is_gone());
+    let own = move || directory_size::bytes(&snapshot.upper, || !caller.is_gone());
     let own = tokio::task::spawn_blocking(own);
     let Ok(own) = own.await else { return };
     summary.own_size = Some(own);

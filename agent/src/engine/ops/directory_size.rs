@@ -9,7 +9,7 @@ use shoal_files::{Folder, Links, Walk, kind};
 /// are, how deep and under which names is a container's to choose, and does not decide how much memory it takes:
 /// of very many with several names some count more than once, and what lies deeper than a path can say does not, nor
 /// does what goes meanwhile.
-pub(in crate::api) fn bytes(folder: &Path, is_wanted: impl Fn() -> bool) -> u64 {
+pub(super) fn bytes(folder: &Path, is_wanted: impl Fn() -> bool) -> u64 {
     let Ok(folder) = Folder::at(folder) else { return 0 };
     let (mut walk, mut links, mut bytes) = (Walk::new(&folder), Links::new(), 0);
     while is_wanted() {

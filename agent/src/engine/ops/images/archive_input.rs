@@ -1,6 +1,7 @@
 //! Archives that callers give: a file of theirs is read where it is, anything else is sent.
 
 use crate::engine::Caller;
+use crate::engine::ops::OpError;
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -15,7 +16,6 @@ use tokio::fs::File;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::io::StreamReader;
-use tonic::Status;
 
 /// An archive, read as long as its caller is there: a part of one can be a whole one.
 pub(super) struct Given {
@@ -31,15 +31,15 @@ impl Given {
     pub(super) async fn new(
         caller: Caller,
         process: Option<i32>,
-        mut parts: impl Stream<Item = Result<ArchivePart, Status>> + Send + Unpin + 'static,
-    ) -> Result<Self, Status> {
+        mut parts: impl Stream<Item = Result<ArchivePart, OpError>> + Send + Unpin + 'static,
+    ) -> Result<Self, OpError> {
         let archive: Box<dyn AsyncRead + Send + Unpin> = match parts.next().await.transpose()? {
             Some(ArchivePart { part: Some(Part::File(held)) }) => {
                 let why = format!("{} can't be read where it is; send what is in it", held.path);
                 // What it is on may not answer.
                 let opened = tokio::task::spawn_blocking(move || open(&held, process?)).await;
                 let opened = opened.ok().flatten();
-                Box::new(opened.ok_or_else(|| Status::failed_precondition(why))?)
+                Box::new(opened.ok_or_else(|| OpError::Conflict(why))?)
             }
             first => {
                 let parts = tokio_stream::iter(first.map(Ok)).chain(parts);
@@ -59,11 +59,11 @@ fn open(held: &HeldFile, process: i32) -> Option<File> {
     ((found.dev(), found.ino()) == (held.device, held.inode)).then(|| File::from_std(file))
 }
 
-fn data(part: Result<ArchivePart, Status>) -> io::Result<Bytes> {
+fn data(part: Result<ArchivePart, OpError>) -> io::Result<Bytes> {
     match part.map(|part| part.part) {
         Ok(Some(Part::Data(bytes))) => Ok(bytes),
         Ok(_) => Err(io::ErrorKind::InvalidData.into()),
-        Err(status) => Err(io::Error::other(status.message().to_owned())),
+        Err(error) => Err(io::Error::other(error.to_string())),
     }
 }
 

@@ -1,6 +1,5 @@
 //! Logs, attach and exec.
 
-use std::io;
 use std::time::Duration;
 
 use shoal_proto::api::time::{system_time, timestamp};
@@ -17,15 +16,15 @@ use shoal_runtime::{
 };
 use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt};
-use tonic::{Status, Streaming};
 
-use super::{ContainersApi, Events, Target, runtime_error};
+use super::{ContainerOps, Target};
+use crate::engine::ops::{OpError, OpStream};
 use crate::engine::standalone::Singles;
 
 /// How often a log that is followed is looked at.
 const POLL: Duration = Duration::from_millis(50);
 
-fn response(part: Part) -> Result<AttachResponse, Status> {
+fn response(part: Part) -> Result<AttachResponse, OpError> {
     Ok(AttachResponse { part: Some(part) })
 }
 
@@ -33,13 +32,13 @@ pub(super) async fn logs(
     singles: &Singles,
     target: Target,
     request: ContainerLogsRequest,
-) -> Result<Events<LogEntry>, Status> {
+) -> Result<OpStream<LogEntry>, OpError> {
     if let Target::Single(single) = &target {
         let spec = single.record().config.and_then(|config| config.spec).unwrap_or_default();
         let driver = spec.log.unwrap_or_default();
         if driver.name == "none" {
-            return Err(Status::failed_precondition(
-                "the container keeps no log (--log-driver none)",
+            return Err(OpError::Conflict(
+                "the container keeps no log (--log-driver none)".to_owned(),
             ));
         }
     }
@@ -53,9 +52,8 @@ pub(super) async fn logs(
     let id = target.id().to_owned();
     let path = node.log_path(&id);
     // All of it may have to be read for its last lines.
-    let reader = tokio::task::spawn_blocking(move || LogReader::open(&path, query)).await;
-    let reader = reader.map_err(|error| Status::internal(error.to_string()))?;
-    let mut reader = reader.map_err(|error| unread(&error))?;
+    let reader = tokio::task::spawn_blocking(move || LogReader::open(&path, query)).await?;
+    let mut reader = reader.map_err(|error| OpError::LogRead { error })?;
     let runs = {
         let node = node.clone();
         let id = id.clone();
@@ -87,32 +85,24 @@ pub(super) async fn logs(
                     }),
                     Ok(None) => break,
                     Err(error) => {
-                        yield Err(unread(&error));
+                        yield Err(OpError::LogRead { error });
                         return;
                     }
                 }
             }
             if over {
                 if reader.is_cut_short() {
-                    yield Err(Status::failed_precondition(
-                        "the log was removed with its container before it was read: lines may be missing",
+                    yield Err(OpError::Conflict(
+                        "the log was removed with its container before it was read: lines may be missing".to_owned(),
                     ));
                 } else if reader.lacks_its_end() {
-                    yield Err(Status::resource_exhausted("the log's last lines were lost: no space on the disk"));
+                    yield Err(OpError::LogTruncated);
                 }
                 return;
             }
             tokio::time::sleep(POLL).await;
         }
     }))
-}
-
-/// Who follows a log comes back to it when its agent has gone, and not when the disk does not read it.
-fn unread(error: &io::Error) -> Status {
-    match error.kind() {
-        io::ErrorKind::ResourceBusy => Status::unavailable(error.to_string()),
-        _ => Status::failed_precondition(format!("the log can't be read: {error}")),
-    }
 }
 
 /// Both directions, until either end is over. `first` says that it has begun; `settled` is done before the client hears
@@ -123,7 +113,7 @@ fn carry<F: Future<Output = ()> + Send + 'static>(
     writer: ConsoleWriter,
     input: impl Stream<Item = ConsoleInput> + Send + 'static,
     settled: impl FnOnce(i32) -> F + Send + 'static,
-) -> Events<AttachResponse> {
+) -> OpStream<AttachResponse> {
     // It ends with the stream, also when the client is gone and nobody polls that any more.
     let mut sends = JoinSet::new();
     sends.spawn(send(writer, Box::pin(input)));
@@ -141,10 +131,7 @@ fn carry<F: Future<Output = ()> + Send + 'static>(
                     break;
                 }
                 Ok(None) | Err(_) => {
-                    yield Err(Status::data_loss(
-                        "the connection to the container ended: it was killed with its shim, or \
-                         you read too slowly",
-                    ));
+                    yield Err(OpError::ConsoleLost);
                     break;
                 }
             }
@@ -171,12 +158,12 @@ fn size(size: TerminalSize) -> ConsoleInput {
 }
 
 pub(super) async fn attach(
-    api: &ContainersApi,
-    mut parts: Streaming<AttachRequest>,
-) -> Result<Events<AttachResponse>, Status> {
+    api: &ContainerOps,
+    mut parts: OpStream<AttachRequest>,
+) -> Result<OpStream<AttachResponse>, OpError> {
     let first = parts.next().await.transpose()?.and_then(|first| first.part);
     let Some(AttachPart::Header(header)) = first else {
-        return Err(Status::invalid_argument("an attach begins with its header"));
+        return Err(OpError::Invalid("an attach begins with its header".to_owned()));
     };
     let target = api.target(&header.container)?;
     if let Target::Single(single) = &target {
@@ -202,7 +189,7 @@ pub(super) async fn attach(
         Some(console) => console,
         None => {
             let attached = api.node().runtime.attach(target.id(), header.stdin).await;
-            attached.map_err(|error| runtime_error(&error))?
+            attached?
         }
     };
     let input = parts.filter_map(|part| match part.ok()?.part? {
@@ -221,19 +208,19 @@ pub(super) async fn attach(
 }
 
 pub(super) async fn exec(
-    api: &ContainersApi,
-    mut parts: Streaming<ExecStreamRequest>,
-) -> Result<Events<AttachResponse>, Status> {
+    api: &ContainerOps,
+    mut parts: OpStream<ExecStreamRequest>,
+) -> Result<OpStream<AttachResponse>, OpError> {
     let first = parts.next().await.transpose()?.and_then(|first| first.part);
     let Some(ExecPart::Header(header)) = first else {
-        return Err(Status::invalid_argument("an exec begins with its header"));
+        return Err(OpError::Invalid("an exec begins with its header".to_owned()));
     };
     let target = api.target(&header.container)?;
     if header.command.is_empty() {
-        return Err(Status::invalid_argument("no command to execute"));
+        return Err(OpError::Invalid("no command to execute".to_owned()));
     }
     if api.node().runtime.is_paused(target.id()) {
-        return Err(Status::failed_precondition("the container is paused; unpause it first"));
+        return Err(OpError::Paused);
     }
     let words = header.command.join(" ");
     let initial = header.size.unwrap_or_default();
@@ -257,7 +244,7 @@ pub(super) async fn exec(
             let failure = Part::StartFailure(StartFailure { exit_code: code, message });
             return Ok(Box::pin(tokio_stream::iter([response(failure)])));
         }
-        Err(error) => return Err(runtime_error(&error)),
+        Err(error) => return Err(error.into()),
     };
     if let Target::Single(single) = &target {
         for step in ["exec_create", "exec_start"] {

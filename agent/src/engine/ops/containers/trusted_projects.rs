@@ -7,14 +7,14 @@ use std::path::PathBuf;
 
 use shoal_files::writable_dirs::Written;
 use shoal_proto::v1::TrustProjectsRequest;
-use tonic::Status;
 
 use crate::engine::node::Node;
+use crate::engine::ops::OpError;
 
 /// Waits for the disk.
-pub(super) fn trust(node: &Node, request: TrustProjectsRequest) -> Result<(), Status> {
+pub(super) fn trust(node: &Node, request: TrustProjectsRequest) -> Result<(), OpError> {
     if request.folders.iter().any(|folder| !folder.starts_with(b"/") || folder.contains(&0)) {
-        return Err(Status::invalid_argument("a project's folder is no absolute path"));
+        return Err(OpError::Invalid("a project's folder is no absolute path".to_owned()));
     }
     let projects: BTreeSet<PathBuf> =
         request.folders.into_iter().map(|folder| OsString::from_vec(folder).into()).collect();
@@ -22,5 +22,5 @@ pub(super) fn trust(node: &Node, request: TrustProjectsRequest) -> Result<(), St
         true => node.written.revoke(&projects),
         false => node.written.add(&Written { projects, ..Written::default() }),
     };
-    done.map_err(|error| Status::unknown(format!("can't write the list of projects: {error}")))
+    done.map_err(|error| OpError::Failed(format!("can't write the list of projects: {error}")))
 }

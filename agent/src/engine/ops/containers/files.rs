@@ -14,10 +14,10 @@ use shoal_proto::v1::{
 use shoal_runtime::{Archive, ArchiveError, ArchiveProcess, ContainerState, Rootfs};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_stream::StreamExt;
-use tonic::{Code, Status, Streaming};
 
-use super::{ContainersApi, Events, Target, runtime_error};
+use super::{ContainerOps, Target};
 use crate::engine::node::Node;
+use crate::engine::ops::{OpError, OpStream};
 use crate::engine::{Caller, container, task};
 
 const CHUNK: usize = 64 << 10;
@@ -26,11 +26,10 @@ const BLOCK: usize = 512;
 /// Bytes before the first entry at the most: its attributes have 1 MiB.
 const MOST_HEADERS: usize = 2 << 20;
 
-pub(super) async fn snapshot(node: &Node, id: &str) -> Result<(Rootfs, Option<Image>), Status> {
+pub(super) async fn snapshot(node: &Node, id: &str) -> Result<(Rootfs, Option<Image>), OpError> {
     let snapshot = node.images.snapshot(id).await;
-    let snapshot = snapshot.map_err(|error| Status::unknown(error.to_string()))?;
-    let (snapshot, image) =
-        snapshot.ok_or_else(|| Status::failed_precondition("the container's files are gone"))?;
+    let snapshot = snapshot.map_err(|error| OpError::Failed(error.to_string()))?;
+    let (snapshot, image) = snapshot.ok_or(OpError::RootfsGone)?;
     Ok((container::rootfs(snapshot), image))
 }
 
@@ -59,7 +58,7 @@ async fn start(
     node: &Node,
     target: &Target,
     archive: &Archive,
-) -> Result<(ArchiveProcess, Option<Lent>), Status> {
+) -> Result<(ArchiveProcess, Option<Lent>), OpError> {
     let (rootfs, image) = snapshot(node, target.id()).await?;
     let described = || match target {
         // It has nothing of what is mounted.
@@ -75,25 +74,25 @@ async fn start(
             Ok::<_, String>((task::described(node, task)?, image))
         }
     };
-    let (spec, _) = described().map_err(Status::unknown)?;
+    let (spec, _) = described().map_err(OpError::Failed)?;
     let origins = container::origins(node, target.id(), &spec);
     let mut lent = None;
     loop {
         let state = container::state(node, target.id()).await;
         if !matches!(state, Ok(ContainerState::Running { .. })) {
-            let (spec, image) = described().map_err(Status::unknown)?;
+            let (spec, image) = described().map_err(OpError::Failed)?;
             for mount in &spec.mounts {
                 let Some(name) = container::volume(&node.volumes, target.id(), mount) else {
                     continue;
                 };
                 let checked = node.volumes.check_unchanged(&name, mount);
-                checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
+                checked.map_err(|error| OpError::Conflict(error.to_string()))?;
             }
             let own = rootfs.clone();
             let holder = &lent.insert(Lent::new(node)).holder;
             let ids = (target.id(), holder.as_str());
             let provided = container::provide_volumes(node, ids, &spec, &image, own, false).await;
-            provided.map_err(Status::unknown)?;
+            provided.map_err(OpError::Failed)?;
         }
         let (own, has_volumes, mut has_ended) = (rootfs.clone(), lent.is_some(), false);
         let stopped = || {
@@ -107,46 +106,29 @@ async fn start(
         };
         let started = node.runtime.archive(target.id(), &rootfs, stopped, archive, &origins).await;
         if !has_ended {
-            return Ok((started.map_err(|error| runtime_error(&error))?, lent));
+            return Ok((started?, lent));
         }
     }
 }
 
-pub(super) async fn diff(node: &Node, id: &str, caller: Caller) -> Result<Vec<String>, Status> {
+pub(super) async fn diff(node: &Node, id: &str, caller: Caller) -> Result<Vec<String>, OpError> {
     let (rootfs, _) = snapshot(node, id).await?;
     let diff = move || shoal_runtime::diff(&rootfs, &|| !caller.is_gone());
-    let found = tokio::task::spawn_blocking(diff).await;
-    let found = found.map_err(|error| Status::internal(error.to_string()))?;
-    let found = found.map_err(|error| Status::unknown(error.to_string()))?;
+    let found = tokio::task::spawn_blocking(diff).await?;
+    let found = found.map_err(|error| OpError::Failed(error.to_string()))?;
     check_whole(node, id)?;
     Ok(found.into_iter().map(|(letter, path)| format!("{letter} {}", path.display())).collect())
 }
 
 /// After its files have been gone through: what is taken away meanwhile is passed by. Its layer goes before its volumes.
-fn check_whole(node: &Node, id: &str) -> Result<(), Status> {
+fn check_whole(node: &Node, id: &str) -> Result<(), OpError> {
     match node.images.has_snapshot(id) {
         true => Ok(()),
-        false => Err(Status::aborted("the container was removed meanwhile: files may be missing")),
+        false => Err(OpError::RemovedDuringRead),
     }
 }
 
-async fn end(process: ArchiveProcess) -> Result<(), Status> {
-    process.end().await.map_err(|error| {
-        let message = error.to_string();
-        match error {
-            ArchiveError::Missing(_) | ArchiveError::MissingFolder(_) => Status::not_found(message),
-            ArchiveError::NotAFolder(_) | ArchiveError::Folder(_) | ArchiveError::Archive(_) => {
-                Status::invalid_argument(message)
-            }
-            ArchiveError::Overtaken => Status::aborted(message),
-            ArchiveError::File { .. } | ArchiveError::Unreachable(_) | ArchiveError::Ended(_) => {
-                Status::unknown(message)
-            }
-        }
-    })
-}
-
-pub(super) async fn export(node: &Node, target: &Target) -> Result<Events<TarChunk>, Status> {
+pub(super) async fn export(node: &Node, target: &Target) -> Result<OpStream<TarChunk>, OpError> {
     let (mut process, lent) = start(node, target, &Archive::Export).await?;
     drop(process.input());
     let stdout = process.output();
@@ -158,8 +140,8 @@ pub(super) async fn export(node: &Node, target: &Target) -> Result<Events<TarChu
                 yield Ok(TarChunk { data: buffer[..count].to_vec() });
             }
         }
-        if let Err(status) = end(process).await.and_then(|()| check_whole(&node, &id)) {
-            yield Err(status);
+        if let Err(error) = process.end().await.map_err(OpError::from).and_then(|()| check_whole(&node, &id)) {
+            yield Err(error);
         }
         drop(lent);
     }))
@@ -171,20 +153,20 @@ pub(super) async fn copy_from(
     target: &Target,
     request: &CopyFromContainerRequest,
     caller: &Caller,
-) -> Result<Events<CopyFromContainerResponse>, Status> {
+) -> Result<OpStream<CopyFromContainerResponse>, OpError> {
     let archive = Archive::Pack { path: request.path.clone().into(), follow: request.follow_link };
     let (mut process, lent) = start(node, target, &archive).await?;
     drop(process.input());
     let Some(mut stdout) = process.output() else {
-        return Err(Status::internal("no pipe from the process"));
+        return Err(OpError::Internal("no pipe from the process".to_owned()));
     };
     let first = tokio::select! {
         first = first_headers(&mut stdout) => first,
-        () = caller.gone() => return Err(Status::cancelled("nobody waits for the copy")),
+        () = caller.gone() => return Err(OpError::Cancelled("nobody waits for the copy".to_owned())),
     };
     let Ok(first) = first else {
-        end(process).await?;
-        return Err(Status::unknown("the archive is empty"));
+        process.end().await?;
+        return Err(OpError::Failed("the archive is empty".to_owned()));
     };
     let info = info(&first[first.len() - BLOCK..], &request.path);
     let (node, id) = (node.clone(), target.id().to_owned());
@@ -196,8 +178,8 @@ pub(super) async fn copy_from(
         while let Ok(count @ 1..) = stdout.read(&mut buffer).await {
             yield wrap(FromPart::Data(buffer[..count].to_vec()));
         }
-        if let Err(status) = end(process).await.and_then(|()| check_whole(&node, &id)) {
-            yield Err(status);
+        if let Err(error) = process.end().await.map_err(OpError::from).and_then(|()| check_whole(&node, &id)) {
+            yield Err(error);
         }
         drop(lent);
     }))
@@ -243,12 +225,12 @@ fn info(header: &[u8], path: &str) -> PathInfo {
 }
 
 pub(super) async fn copy_to(
-    api: &ContainersApi,
-    mut parts: Streaming<CopyToContainerRequest>,
-) -> Result<String, Status> {
+    api: &ContainerOps,
+    mut parts: OpStream<CopyToContainerRequest>,
+) -> Result<String, OpError> {
     let first = parts.next().await.transpose()?.and_then(|first| first.part);
     let Some(ToPart::Header(header)) = first else {
-        return Err(Status::invalid_argument("a copy begins with its header"));
+        return Err(OpError::Invalid("a copy begins with its header".to_owned()));
     };
     let target = api.target(&header.container)?;
     let archive = Archive::Unpack {
@@ -257,24 +239,25 @@ pub(super) async fn copy_to(
         must_be_folder: header.must_be_folder,
     };
     let (mut process, _lent) = start(api.node(), &target, &archive).await?;
-    let input = process.input().ok_or_else(|| Status::internal("no pipe to the process"))?;
-    let input = input.into_owned_fd().map_err(|error| Status::internal(error.to_string()))?;
+    let input =
+        process.input().ok_or_else(|| OpError::Internal("no pipe to the process".to_owned()))?;
+    let input = input.into_owned_fd().map_err(|error| OpError::Internal(error.to_string()))?;
     let handle = tokio::runtime::Handle::current();
     let source = Parts { parts, handle, current: Bytes::new() };
     let passed = tokio::task::spawn_blocking(move || pass_on(source, input.into()));
     // A process that has ended early says why. One that a start or a removal has ended did so for want of more to come.
-    let ended = end(process).await;
-    if ended.as_ref().is_err_and(|status| status.code() == Code::Aborted) {
-        return ended.map(|()| String::new());
+    let ended = process.end().await;
+    if let Err(error @ ArchiveError::Overtaken) = ended {
+        return Err(error.into());
     }
-    passed.await.map_err(|error| Status::internal(error.to_string()))??;
+    passed.await??;
     ended?;
     Ok(target.id().to_owned())
 }
 
 /// The bytes that a client sends, for a thread that waits for them.
 struct Parts {
-    parts: Streaming<CopyToContainerRequest>,
+    parts: OpStream<CopyToContainerRequest>,
     handle: tokio::runtime::Handle,
     current: Bytes,
 }
@@ -297,12 +280,12 @@ impl io::Read for Parts {
 }
 
 /// Hands an archive on without its compression.
-fn pass_on(source: impl io::Read, mut input: File) -> Result<(), Status> {
+fn pass_on(source: impl io::Read, mut input: File) -> Result<(), OpError> {
     let mut plain = shoal_image::decompress(source)
-        .map_err(|error| Status::invalid_argument(format!("the archive: {error}")))?;
+        .map_err(|error| OpError::Invalid(format!("the archive: {error}")))?;
     match io::copy(&mut plain, &mut input) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Status::invalid_argument(format!("the archive: {error}")))
+            Err(OpError::Invalid(format!("the archive: {error}")))
         }
         _ => Ok(()),
     }

@@ -9,32 +9,31 @@ use shoal_proto::v1;
 use shoal_proto::v1::{ArchivePart, ImageArchive, ImageLayer};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Status, Streaming};
 
 use super::archive_input::Given;
-use super::{BACKLOG, refused, summary};
-use crate::api::grpc::{caller_of, process_of};
+use super::{BACKLOG, summary};
 use crate::engine::node::Node;
+use crate::engine::ops::{OpError, OpStream};
 use crate::engine::standalone::Singles;
-use crate::engine::task;
+use crate::engine::{Caller, task};
 
 /// Says who uses an image by the names that people know.
 pub(super) async fn remove(
     singles: &Singles,
     request: v1::RemoveImageRequest,
-) -> Result<Removed, Status> {
+) -> Result<Removed, OpError> {
     let images = &singles.node().images;
     // Single containers have a copy of their image's settings: its volumes, health check and stop signal. Tasks have none.
     let tasks = task::all(singles.node()).into_iter().map(|task| task.id).collect();
     let removed = images.remove_sparing(&request.image, request.force, tasks).await;
     removed.map_err(|error| {
-        let ImageError::InUse { image, users } = error else { return refused(&error) };
+        let ImageError::InUse { image, users } = error else { return error.into() };
         let users: Vec<String> = users.iter().map(|id| name(singles, id)).collect();
         match users.first().filter(|_| request.force) {
-            Some(task) => Status::failed_precondition(format!(
+            Some(task) => OpError::Conflict(format!(
                 "image {image} is needed by {task}; update or remove its service first"
             )),
-            None => refused(&ImageError::InUse { image, users }),
+            None => ImageError::InUse { image, users }.into(),
         }
     })
 }
@@ -49,15 +48,14 @@ fn name(singles: &Singles, id: &str) -> String {
     }
 }
 
-pub(super) async fn tag(node: &Node, request: v1::TagImageRequest) -> Result<(), Status> {
-    let name = Reference::from_str(&request.name)
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    node.images.tag(&request.image, &name).await.map_err(|error| refused(&error))
+pub(super) async fn tag(node: &Node, request: v1::TagImageRequest) -> Result<(), OpError> {
+    let name = Reference::from_str(&request.name)?;
+    node.images.tag(&request.image, &name).await.map_err(OpError::from)
 }
 
-pub(super) async fn inspect(node: &Node, name: &str) -> Result<v1::InspectImageResponse, Status> {
-    let details = node.images.details(name).await.map_err(|error| refused(&error))?;
-    let details = details.ok_or_else(|| refused(&ImageError::NotHere(name.to_owned())))?;
+pub(super) async fn inspect(node: &Node, name: &str) -> Result<v1::InspectImageResponse, OpError> {
+    let details = node.images.details(name).await?;
+    let details = details.ok_or_else(|| ImageError::NotHere(name.to_owned()))?;
     let layers = details.layers.into_iter();
     let layers = layers
         .map(|layer| ImageLayer {
@@ -77,14 +75,14 @@ pub(super) async fn inspect(node: &Node, name: &str) -> Result<v1::InspectImageR
 pub(super) async fn prune(
     node: &Node,
     request: v1::PruneImagesRequest,
-) -> Result<v1::PruneImagesResponse, Status> {
+) -> Result<v1::PruneImagesResponse, OpError> {
     let options = PruneOptions {
         all: request.all,
         until: request.until.as_ref().map(system_time),
         labels: request.labels,
         without_labels: request.without_labels,
     };
-    let pruned = node.images.prune(options).await.map_err(|error| refused(&error))?;
+    let pruned = node.images.prune(options).await?;
     Ok(v1::PruneImagesResponse {
         untagged: pruned.removed.untagged,
         deleted: pruned.removed.deleted.iter().map(ToString::to_string).collect(),
@@ -93,22 +91,20 @@ pub(super) async fn prune(
     })
 }
 
-pub(super) type Archive = ReceiverStream<Result<ImageArchive, Status>>;
-
-pub(super) fn save(node: &Node, names: Vec<String>) -> Archive {
+pub(super) fn save(node: &Node, names: Vec<String>) -> OpStream<ImageArchive> {
     let (sender, stream) = mpsc::channel(BACKLOG);
     let (images, output) = (node.images.clone(), Chunks(sender.clone()));
     tokio::spawn(async move {
         if let Err(error) = images.save(&names, output).await {
             // Gone meanwhile: nobody to tell.
-            let _ = sender.send(Err(refused(&error))).await;
+            let _ = sender.send(Err(error.into())).await;
         }
     });
-    ReceiverStream::new(stream)
+    Box::pin(ReceiverStream::new(stream))
 }
 
 /// The writing end of a stream, for a thread of its own.
-struct Chunks(mpsc::Sender<Result<ImageArchive, Status>>);
+struct Chunks(mpsc::Sender<Result<ImageArchive, OpError>>);
 
 impl Write for Chunks {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -123,13 +119,14 @@ impl Write for Chunks {
 
 pub(super) async fn load(
     node: &Node,
-    request: Request<Streaming<ArchivePart>>,
-) -> Result<v1::LoadImagesResponse, Status> {
-    let (caller, process) = (caller_of(&request), process_of(&request));
-    let archive = Given::new(caller.clone(), process, request.into_inner()).await?;
+    request: OpStream<ArchivePart>,
+    caller: Caller,
+    process: Option<i32>,
+) -> Result<v1::LoadImagesResponse, OpError> {
+    let archive = Given::new(caller.clone(), process, request).await?;
     let loaded = tokio::select! {
-        loaded = node.images.load(archive) => loaded.map_err(|error| refused(&error))?,
-        () = caller.gone() => return Err(Status::cancelled("nobody waits for the images any more")),
+        loaded = node.images.load(archive) => loaded?,
+        () = caller.gone() => return Err(OpError::Cancelled("nobody waits for the images any more".to_owned())),
     };
     let image = |one: shoal_image::Loaded| v1::LoadedImage {
         id: one.id.to_string(),
@@ -142,12 +139,12 @@ pub(super) async fn load(
 pub(super) async fn verify(
     node: &Node,
     names: Vec<String>,
-) -> Result<v1::VerifyImagesResponse, Status> {
+) -> Result<v1::VerifyImagesResponse, OpError> {
     let wanted = if names.is_empty() { vec![None] } else { names.iter().map(Some).collect() };
     let mut damages = Vec::new();
     for name in wanted {
         let found = node.images.verify(name.map(String::as_str)).await;
-        damages.extend(found.map_err(|error| refused(&error))?);
+        damages.extend(found?);
     }
     let damages = damages
         .into_iter()

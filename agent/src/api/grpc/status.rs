@@ -1,0 +1,160 @@
+//! Maps engine errors to gRPC status codes and machine-readable reasons.
+
+use std::io::ErrorKind;
+
+use shoal_image::ImageError;
+use shoal_image::build::BuildError;
+use shoal_proto::StatusExt;
+use shoal_proto::v1::ErrorReason::{InUse, NameInUse, NotFound, NotRunning, Paused};
+use shoal_runtime::{ArchiveError, RuntimeError};
+use tonic::Status;
+
+use crate::engine::node::VolumeError;
+use crate::engine::ops::OpError;
+use crate::engine::standalone::SingleError;
+
+impl From<OpError> for Status {
+    fn from(error: OpError) -> Self {
+        let message = error.to_string();
+        match error {
+            OpError::Container(error) => container(&error, message),
+            OpError::Volume(error) => volume(&error, message),
+            OpError::Image(error) => image(&error, message),
+            OpError::Build(error) => build(&error, message),
+            OpError::Archive(error) => archive(&error, message),
+            OpError::Input { source, .. } => Self::from_error(source),
+            OpError::NetworkNotFound(name) => {
+                Self::not_found(message).with_object(NotFound, "network", &name)
+            }
+            OpError::ExecNotFound(id) => {
+                Self::not_found(message).with_object(NotFound, "exec", &id.to_string())
+            }
+            OpError::NotRunning | OpError::TaskNotRunning(_) => {
+                Self::failed_precondition(message).with_object(NotRunning, "container", "")
+            }
+            OpError::Paused => {
+                Self::failed_precondition(message).with_object(Paused, "container", "")
+            }
+            // A client that follows a log retries on UNAVAILABLE, which is futile after a disk error.
+            OpError::LogRead { error } if error.kind() == ErrorKind::ResourceBusy => {
+                Self::unavailable(error.to_string())
+            }
+            OpError::LogRead { .. } | OpError::RootfsGone | OpError::Conflict(_) => {
+                Self::failed_precondition(message)
+            }
+            OpError::Invalid(_)
+            | OpError::Reference(_)
+            | OpError::Runtime(RuntimeError::Invalid(_)) => Self::invalid_argument(message),
+            OpError::RemovedDuringRead => Self::aborted(message),
+            OpError::LogTruncated => Self::resource_exhausted(message),
+            OpError::ConsoleLost => Self::data_loss(message),
+            OpError::Cancelled(_) => Self::cancelled(message),
+            OpError::Runtime(_) | OpError::Failed(_) => Self::unknown(message),
+            OpError::Internal(_) | OpError::Join(_) => Self::internal(message),
+        }
+    }
+}
+
+fn container(error: &SingleError, message: String) -> Status {
+    match error {
+        SingleError::Missing(name) => {
+            Status::not_found(message).with_object(NotFound, "container", name)
+        }
+        SingleError::ImageNotFound { name, .. } => {
+            Status::unknown(message).with_object(NotFound, "image", name)
+        }
+        SingleError::NameInUse { name, .. } => {
+            Status::failed_precondition(message).with_object(NameInUse, "container", name)
+        }
+        SingleError::NotRunning(name) => {
+            Status::failed_precondition(message).with_object(NotRunning, "container", name)
+        }
+        SingleError::Invalid(_) | SingleError::Mode(_) => Status::invalid_argument(message),
+        SingleError::Conflict(_) => Status::failed_precondition(message),
+        SingleError::Failed(_) => Status::unknown(message),
+    }
+}
+
+fn volume(error: &VolumeError, message: String) -> Status {
+    match error {
+        VolumeError::Name(_) | VolumeError::Options { .. } => Status::invalid_argument(message),
+        VolumeError::Missing(name) | VolumeError::External(name) => {
+            Status::not_found(message).with_object(NotFound, "volume", name)
+        }
+        VolumeError::InUse { name, .. } => {
+            Status::failed_precondition(message).with_object(InUse, "volume", name)
+        }
+        VolumeError::Differs(_)
+        | VolumeError::HasFiles { .. }
+        | VolumeError::Held { .. }
+        | VolumeError::Changed(_) => Status::failed_precondition(message),
+        VolumeError::Files { .. } | VolumeError::Mount { .. } => Status::unknown(message),
+    }
+}
+
+fn image(error: &ImageError, message: String) -> Status {
+    match error {
+        ImageError::NotHere(name) => {
+            Status::not_found(message).with_object(NotFound, "image", name)
+        }
+        ImageError::Instruction(_) | ImageError::NewName(_) | ImageError::Load(_) => {
+            Status::invalid_argument(message)
+        }
+        ImageError::InUse { image, .. } => {
+            Status::failed_precondition(message).with_object(InUse, "image", image)
+        }
+        ImageError::NoManager => Status::failed_precondition(message),
+        _ => Status::unknown(message),
+    }
+}
+
+fn build(error: &BuildError, message: String) -> Status {
+    match error {
+        BuildError::NotHeld(_) => Status::failed_precondition(message),
+        BuildError::Dockerfile(_) | BuildError::Request(_) => Status::invalid_argument(message),
+        BuildError::Stopped => Status::cancelled(message),
+        BuildError::Step(_)
+        | BuildError::Command { .. }
+        | BuildError::Image(_)
+        | BuildError::Cache { .. }
+        | BuildError::Context(_) => Status::unknown(message),
+    }
+}
+
+fn archive(error: &ArchiveError, message: String) -> Status {
+    match error {
+        ArchiveError::Missing(_) | ArchiveError::MissingFolder(_) => Status::not_found(message),
+        ArchiveError::NotAFolder(_) | ArchiveError::Folder(_) | ArchiveError::Archive(_) => {
+            Status::invalid_argument(message)
+        }
+        ArchiveError::Overtaken => Status::aborted(message),
+        ArchiveError::File { .. } | ArchiveError::Unreachable(_) | ArchiveError::Ended(_) => {
+            Status::unknown(message)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_carry_their_reason_and_object() {
+        let name = || "web".to_owned();
+        let cases: [(OpError, _, _); 5] = [
+            (SingleError::Missing(name()).into(), NotFound, "container"),
+            (SingleError::NotRunning(name()).into(), NotRunning, "container"),
+            (
+                SingleError::NameInUse { name: name(), message: String::new() }.into(),
+                NameInUse,
+                "container",
+            ),
+            (VolumeError::InUse { name: name(), users: Vec::new() }.into(), InUse, "volume"),
+            (ImageError::NotHere(name()).into(), NotFound, "image"),
+        ];
+        for (error, reason, kind) in cases {
+            let info = Status::from(error).error_info().unwrap();
+            assert_eq!((info.reason(), &*info.kind, &*info.name), (reason, kind, "web"));
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! The operations that clients perform on this node's containers, images, volumes and builds.
+//!
+//! Operations take and return API messages but are independent of the transport. They fail with
+//! [`OpError`], which `api::grpc` maps to a status. May depend on all other `engine` modules.
+
+mod builds;
+mod containers;
+mod directory_size;
+mod disk_usage;
+mod error;
+mod images;
+mod labels;
+mod volumes;
+
+pub(crate) use builds::BuildOps;
+pub(crate) use containers::ContainerOps;
+pub(crate) use disk_usage::disk_usage;
+pub(crate) use error::OpError;
+pub(crate) use images::ImageOps;
+pub(crate) use volumes::VolumeOps;
+
+/// A stream of messages from or to a client.
+pub(crate) type OpStream<T> = futures_util::stream::BoxStream<'static, Result<T, OpError>>;

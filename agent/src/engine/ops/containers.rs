@@ -1,0 +1,441 @@
+//! The node's containers: single ones, and those of the cluster's tasks as far as looking and
+//! reaching into them goes.
+
+mod commit;
+mod execs;
+mod files;
+mod inspect;
+mod prune;
+mod stats;
+mod streams;
+mod top;
+mod trusted_projects;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_proto::api::time::std_duration;
+use shoal_proto::v1;
+use shoal_proto::v1::{
+    ContainerRequest, ContainerResponse, ListContainersResponse, RestartCondition, Task,
+    WaitContainerResponse,
+};
+use tokio_stream::StreamExt;
+
+use super::{OpError, OpStream};
+use crate::engine::container::{UNKNOWN_END, signal};
+use crate::engine::node::Node;
+use crate::engine::standalone::{Single, SingleError, Singles, Target, port_warning};
+use crate::engine::{Caller, task};
+
+/// Operations on this node's containers.
+pub(crate) struct ContainerOps {
+    pub(super) singles: Singles,
+    execs: execs::Execs,
+    commits: commit::Locks,
+}
+
+impl ContainerOps {
+    pub(crate) fn new(singles: Singles) -> Self {
+        Self { singles, execs: execs::Execs::default(), commits: commit::Locks::default() }
+    }
+
+    fn node(&self) -> &Node {
+        self.singles.node()
+    }
+
+    fn target(&self, name: &str) -> Result<Target, OpError> {
+        Ok(self.singles.target(name)?)
+    }
+
+    /// One that is the node's own to start and stop.
+    fn single(&self, name: &str) -> Result<Arc<Single>, OpError> {
+        match self.target(name)? {
+            Target::Single(single) => Ok(single),
+            Target::Task(task) => Err(OpError::Conflict(format!(
+                "{0}.{1} is a container of service {0}, which the cluster keeps as its service \
+                 wants it; use \"ctl restart {0}.{1}\", \"ctl service scale {0}=N\" or \"ctl service rm {0}\"",
+                task.service_name, task.slot
+            ))),
+        }
+    }
+
+    /// The answer to whoever has done something to a container, once a power cut would not undo that.
+    async fn changed(&self, single: &Arc<Single>) -> Result<ContainerResponse, OpError> {
+        let warnings = self.singles.keep_for_good(single).await.into_iter().collect();
+        Ok(ContainerResponse { id: single.id.clone(), warnings })
+    }
+
+    /// Ends a task's container; says what comes of it.
+    async fn end(
+        &self,
+        task: &Task,
+        how: (Option<i32>, Option<Duration>),
+        again: bool,
+    ) -> Result<ContainerResponse, OpError> {
+        let ended = task::stop_by_hand(self.node(), task, how, again).await;
+        ended.map_err(OpError::TaskNotRunning)?;
+        let policy = task.spec.as_ref().and_then(|spec| spec.restart).unwrap_or_default();
+        let mut warnings = Vec::new();
+        if !again && policy.condition() != RestartCondition::None {
+            let service = &task.service_name;
+            warnings.push(format!(
+                "{service}.{} has ended, and its service starts another; \"ctl service scale {service}=0\" \
+                 keeps it stopped",
+                task.slot
+            ));
+        }
+        Ok(ContainerResponse { id: task.id.clone(), warnings })
+    }
+}
+
+fn done(id: &str) -> Result<ContainerResponse, OpError> {
+    Ok(ContainerResponse { id: id.to_owned(), warnings: Vec::new() })
+}
+
+/// Each method implements the `Containers` RPC of the same name, which documents its behavior.
+impl ContainerOps {
+    pub(crate) async fn create_container(
+        &self,
+        request: v1::CreateContainerRequest,
+        caller: Caller,
+    ) -> Result<v1::CreateContainerResponse, OpError> {
+        let single = self.singles.create(request, &caller).await?;
+        let config = single.record().config.unwrap_or_default();
+        Ok(v1::CreateContainerResponse {
+            id: single.id.clone(),
+            warnings: port_warning(&config).into_iter().collect(),
+            name: config.name,
+        })
+    }
+
+    pub(crate) async fn start_container(
+        &self,
+        request: ContainerRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let single = self.single(&request.container)?;
+        match self.singles.start(&single, None).await {
+            Ok(_) => self.changed(&single).await,
+            Err(failure) => Err(OpError::Failed(failure.message)),
+        }
+    }
+
+    pub(crate) async fn stop_container(
+        &self,
+        request: v1::StopContainerRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let grace = request.grace.as_ref().map(std_duration);
+        let signal = signal_of(&request.signal)?;
+        match self.target(&request.container)? {
+            Target::Single(single) => {
+                self.singles.stop(&single, grace, signal).await?;
+                self.changed(&single).await
+            }
+            Target::Task(task) => self.end(&task, (signal, grace), false).await,
+        }
+    }
+
+    pub(crate) async fn restart_container(
+        &self,
+        request: v1::StopContainerRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let grace = request.grace.as_ref().map(std_duration);
+        let signal = signal_of(&request.signal)?;
+        match self.target(&request.container)? {
+            Target::Single(single) => match self.singles.restart(&single, grace, signal).await {
+                Ok(_) => self.changed(&single).await,
+                Err(failure) => Err(OpError::Failed(failure.message)),
+            },
+            Target::Task(task) => self.end(&task, (signal, grace), true).await,
+        }
+    }
+
+    pub(crate) async fn kill_container(
+        &self,
+        request: v1::KillContainerRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let number = signal_of(&request.signal)?.unwrap_or(nix::sys::signal::SIGKILL as i32);
+        let target = self.target(&request.container)?;
+        match &target {
+            _ if request.exec > 0 => self.execs.signal(target.id(), request.exec, number)?,
+            Target::Single(single) => {
+                self.singles.kill(single, number).await?;
+                return self.changed(single).await;
+            }
+            Target::Task(task) => {
+                let killed =
+                    crate::engine::container::send_signal(self.node(), &task.id, number).await;
+                killed?;
+            }
+        }
+        done(target.id())
+    }
+
+    pub(crate) async fn pause_container(
+        &self,
+        request: ContainerRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let single = self.single(&request.container)?;
+        self.singles.pause(&single, true).await?;
+        self.changed(&single).await
+    }
+
+    pub(crate) async fn unpause_container(
+        &self,
+        request: ContainerRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let single = self.single(&request.container)?;
+        self.singles.pause(&single, false).await?;
+        self.changed(&single).await
+    }
+
+    pub(crate) async fn rename_container(
+        &self,
+        request: v1::RenameContainerRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let single = self.single(&request.container)?;
+        self.singles.rename(&single, &request.name).await?;
+        self.changed(&single).await
+    }
+
+    pub(crate) async fn remove_container(
+        &self,
+        request: v1::RemoveContainerRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let single = self.single(&request.container)?;
+        self.singles.remove(&single, request.force, request.volumes).await?;
+        self.changed(&single).await
+    }
+
+    pub(crate) async fn update_container(
+        &self,
+        request: v1::UpdateContainerRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let single = self.single(&request.container)?;
+        self.singles.update(&single, request).await?;
+        self.changed(&single).await
+    }
+
+    pub(crate) async fn connect_network(
+        &self,
+        request: v1::ConnectNetworkRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let single = self.single(&request.container)?;
+        self.singles.connect(&single, request.network.unwrap_or_default()).await?;
+        self.changed(&single).await
+    }
+
+    pub(crate) async fn disconnect_network(
+        &self,
+        request: v1::DisconnectNetworkRequest,
+    ) -> Result<ContainerResponse, OpError> {
+        let single = self.single(&request.container)?;
+        self.singles.disconnect(&single, &request.network).await?;
+        self.changed(&single).await
+    }
+
+    pub(crate) async fn wait_container(
+        &self,
+        request: v1::WaitContainerRequest,
+    ) -> Result<WaitContainerResponse, OpError> {
+        let target = match self.target(&request.container) {
+            Err(error @ OpError::Container(SingleError::Missing(_))) if request.again => {
+                let exit_code = self.singles.exit_code_of_removed(&request.container);
+                let answer = exit_code.map(|exit_code| WaitContainerResponse { exit_code });
+                return answer.ok_or(error);
+            }
+            target => target?,
+        };
+        let single = match target {
+            Target::Single(single) => single,
+            Target::Task(task) => {
+                let exit = self.node().runtime.wait(&task.id).await?;
+                let exit_code = exit.map_or(UNKNOWN_END, |exit| exit.code);
+                return Ok(WaitContainerResponse { exit_code });
+            }
+        };
+        let before = single.state().finished_at;
+        let ended = single.until(|state| {
+            // Of this run, though its policy may bring it back: as in Docker.
+            let has_ended = state.finished_at.is_some() && state.finished_at != before;
+            has_ended || self.singles.is_gone(&single) || !(request.next || single.is_up())
+        });
+        let exit_code = ended.await.exit_code;
+        self.singles.keep_for_good(&single).await;
+        Ok(WaitContainerResponse { exit_code })
+    }
+
+    pub(crate) async fn list_containers(
+        &self,
+        request: v1::ListContainersRequest,
+        caller: Caller,
+    ) -> Result<ListContainersResponse, OpError> {
+        let mut containers = inspect::list(&self.singles, request.all);
+        inspect::commands(self.node(), &mut containers).await;
+        inspect::outdated(self.node(), &mut containers);
+        if request.sizes {
+            for container in &mut containers {
+                inspect::add_size(self.node(), container, &caller).await;
+            }
+        }
+        Ok(ListContainersResponse { containers })
+    }
+
+    pub(crate) fn get_node_network(
+        &self,
+        request: v1::GetNetworkRequest,
+    ) -> Result<v1::GetNetworkResponse, OpError> {
+        let name = request.network;
+        match inspect::node_network(&self.singles, &name) {
+            Some(network) => Ok(network),
+            None => Err(OpError::NetworkNotFound(name)),
+        }
+    }
+
+    pub(crate) async fn inspect_container(
+        &self,
+        request: v1::InspectContainerRequest,
+        caller: Caller,
+    ) -> Result<v1::InspectContainerResponse, OpError> {
+        let mut found = match self.target(&request.container)? {
+            Target::Single(single) => inspect::inspect_single(&self.singles, &single),
+            Target::Task(task) => inspect::inspect_task(self.node(), &task).await,
+        };
+        if let Some(summary) = found.summary.as_mut().filter(|_| request.sizes) {
+            inspect::add_size(self.node(), summary, &caller).await;
+        }
+        Ok(found)
+    }
+
+    pub(crate) async fn container_logs(
+        &self,
+        request: v1::ContainerLogsRequest,
+    ) -> Result<OpStream<v1::LogEntry>, OpError> {
+        let target = self.target(&request.container)?;
+        streams::logs(&self.singles, target, request).await
+    }
+
+    pub(crate) async fn attach_container(
+        &self,
+        request: OpStream<v1::AttachRequest>,
+    ) -> Result<OpStream<v1::AttachResponse>, OpError> {
+        streams::attach(self, request).await
+    }
+
+    pub(crate) async fn exec_container(
+        &self,
+        request: OpStream<v1::ExecStreamRequest>,
+    ) -> Result<OpStream<v1::AttachResponse>, OpError> {
+        streams::exec(self, request).await
+    }
+
+    pub(crate) async fn top_container(
+        &self,
+        request: ContainerRequest,
+    ) -> Result<v1::TopContainerResponse, OpError> {
+        let target = self.target(&request.container)?;
+        let (runtime, id) = (self.node().runtime.clone(), target.id().to_owned());
+        // There may be many.
+        let look = move || top::processes(&runtime.processes(&id));
+        let processes = tokio::task::spawn_blocking(look).await?;
+        if processes.is_empty() {
+            return Err(OpError::NotRunning);
+        }
+        Ok(v1::TopContainerResponse { processes })
+    }
+
+    pub(crate) fn container_stats(
+        &self,
+        request: v1::ContainerStatsRequest,
+    ) -> Result<OpStream<v1::ContainerStatsResponse>, OpError> {
+        stats::stream(self, request)
+    }
+
+    pub(crate) fn watch_node(
+        &self,
+        request: v1::WatchHistoryRequest,
+    ) -> Result<OpStream<v1::HistoryEntry>, OpError> {
+        let history = Arc::clone(self.singles.history());
+        Ok(Box::pin(history.watch(request).map(Ok)))
+    }
+
+    pub(crate) async fn diff_container(
+        &self,
+        request: ContainerRequest,
+        caller: Caller,
+    ) -> Result<v1::DiffContainerResponse, OpError> {
+        let target = self.target(&request.container)?;
+        let changes = files::diff(self.node(), target.id(), caller).await?;
+        Ok(v1::DiffContainerResponse { changes })
+    }
+
+    pub(crate) async fn commit_container(
+        &self,
+        request: v1::CommitContainerRequest,
+        caller: Caller,
+    ) -> Result<v1::CommitContainerResponse, OpError> {
+        let target = self.target(&request.container)?;
+        let id = match &target {
+            // Neither started, stopped nor removed meanwhile.
+            Target::Single(single) => {
+                let _busy = single.between_starts().await;
+                commit::commit(self.node(), &target, request, &caller).await?
+            }
+            Target::Task(task) => {
+                let _alone = self.commits.of(&task.id).lock_owned().await;
+                commit::commit(self.node(), &target, request, &caller).await?
+            }
+        };
+        Ok(v1::CommitContainerResponse { id })
+    }
+
+    pub(crate) async fn export_container(
+        &self,
+        request: ContainerRequest,
+    ) -> Result<OpStream<v1::TarChunk>, OpError> {
+        let target = self.target(&request.container)?;
+        files::export(self.node(), &target).await
+    }
+
+    pub(crate) async fn copy_from_container(
+        &self,
+        request: v1::CopyFromContainerRequest,
+        caller: Caller,
+    ) -> Result<OpStream<v1::CopyFromContainerResponse>, OpError> {
+        let target = self.target(&request.container)?;
+        files::copy_from(self.node(), &target, &request, &caller).await
+    }
+
+    pub(crate) async fn trust_projects(
+        &self,
+        request: v1::TrustProjectsRequest,
+    ) -> Result<v1::TrustProjectsResponse, OpError> {
+        let singles = self.singles.clone();
+        let trust = move || trusted_projects::trust(singles.node(), request);
+        let done = tokio::task::spawn_blocking(trust).await;
+        done??;
+        Ok(v1::TrustProjectsResponse {})
+    }
+
+    pub(crate) async fn copy_to_container(
+        &self,
+        request: OpStream<v1::CopyToContainerRequest>,
+    ) -> Result<ContainerResponse, OpError> {
+        let id = files::copy_to(self, request).await?;
+        done(&id)
+    }
+}
+
+fn signal_of(text: &str) -> Result<Option<i32>, OpError> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let number = signal::parse(text);
+    number.map(Some).ok_or_else(|| OpError::Invalid(format!("{text:?} is no signal")))
+}
+
+/// Returns whether the container has exited or was never started.
+pub(super) fn is_stopped(container: &v1::ContainerSummary) -> bool {
+    let status = container.state.as_ref().map(|state| state.status()).unwrap_or_default();
+    matches!(status, v1::ContainerStatus::Created | v1::ContainerStatus::Exited)
+}

@@ -1,0 +1,98 @@
+//! The error type of engine operations.
+
+use std::io;
+
+use shoal_image::build::BuildError;
+use shoal_image::{ImageError, ReferenceError};
+use shoal_runtime::{ArchiveError, RuntimeError};
+use tokio::task::JoinError;
+
+use crate::engine::node::VolumeError;
+use crate::engine::standalone::SingleError;
+
+/// Why an operation failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpError {
+    #[error(transparent)]
+    Container(#[from] SingleError),
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
+    #[error(transparent)]
+    Image(Box<ImageError>),
+    #[error(transparent)]
+    Reference(#[from] ReferenceError),
+    #[error(transparent)]
+    Build(Box<BuildError>),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Runtime(RuntimeError),
+    #[error("no such network: {0}")]
+    NetworkNotFound(String),
+    #[error("no exec {0} in the container")]
+    ExecNotFound(u32),
+    #[error("the container is not running")]
+    NotRunning,
+    /// A service's task is not running. The message says how to replace it.
+    #[error("{0}")]
+    TaskNotRunning(String),
+    #[error("the container is paused; unpause it first")]
+    Paused,
+    #[error("the container's files are gone")]
+    RootfsGone,
+    #[error("the container was removed meanwhile: files may be missing")]
+    RemovedDuringRead,
+    #[error("the log can't be read: {error}")]
+    LogRead { error: io::Error },
+    #[error("the log's last lines were lost: no space on the disk")]
+    LogTruncated,
+    #[error(
+        "the connection to the container ended: it was killed with its shim, or \
+         you read too slowly"
+    )]
+    ConsoleLost,
+    /// The transport failed to deliver the client's request stream.
+    #[error("{message}")]
+    Input { message: String, source: Box<dyn std::error::Error + Send + Sync> },
+    /// The request is malformed.
+    #[error("{0}")]
+    Invalid(String),
+    /// The current state of the object does not allow the operation.
+    #[error("{0}")]
+    Conflict(String),
+    /// The operation was abandoned because the client disconnected.
+    #[error("{0}")]
+    Cancelled(String),
+    /// The request was valid, but carrying it out failed.
+    #[error("{0}")]
+    Failed(String),
+    /// An invariant of the agent was violated.
+    #[error("{0}")]
+    Internal(String),
+    #[error("background task failed: {0}")]
+    Join(#[from] JoinError),
+}
+
+impl From<RuntimeError> for OpError {
+    fn from(error: RuntimeError) -> Self {
+        match error {
+            RuntimeError::Missing(_) | RuntimeError::Shim { .. } => Self::NotRunning,
+            error => Self::Runtime(error),
+        }
+    }
+}
+
+impl From<ImageError> for OpError {
+    fn from(error: ImageError) -> Self {
+        match error {
+            ImageError::NoSnapshot(_) => Self::RootfsGone,
+            error => Self::Image(Box::new(error)),
+        }
+    }
+}
+
+impl From<BuildError> for OpError {
+    fn from(error: BuildError) -> Self {
+        Self::Build(Box::new(error))
+    }
+}

@@ -1,0 +1,318 @@
+//! The node's images.
+
+mod archive_input;
+mod manage;
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use shoal_image::{
+    ImageStore, ImageSummary, ImportOptions, LayerProgress, LayerState, Platform, PullEvent,
+    Reference,
+};
+use shoal_proto::api::time::timestamp;
+use shoal_proto::v1;
+use shoal_proto::v1::pull_image_progress::Progress;
+use shoal_proto::v1::{
+    PullImageProgress, PushImageProgress, import_image_request, push_image_progress,
+};
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{OpError, OpStream};
+use crate::engine::Caller;
+use crate::engine::node::{Node, registry_auth};
+use crate::engine::standalone::{History, Singles};
+use archive_input::Given;
+
+/// Progress messages that wait for the client; further ones of the same kind are dropped.
+const BACKLOG: usize = 64;
+
+/// Operations on this node's images.
+#[derive(Clone)]
+pub(crate) struct ImageOps {
+    singles: Singles,
+    node: Node,
+    images: ImageStore,
+}
+
+impl ImageOps {
+    pub(crate) fn new(singles: Singles) -> Self {
+        let node = singles.node().clone();
+        Self { images: node.images.clone(), node, singles }
+    }
+}
+
+/// That one goes or loses a name is told by the managers, with the reason.
+fn note(history: &History, action: &str, id: &str, name: &str) {
+    history.add("image", action, (id, name), []);
+}
+
+fn platform(platform: Option<v1::Platform>) -> Platform {
+    match platform {
+        Some(wanted) if !wanted.architecture.is_empty() => Platform::from(&wanted),
+        _ => Platform::host(),
+    }
+}
+
+fn wire(image: ImageSummary) -> v1::ImageSummary {
+    v1::ImageSummary {
+        id: image.id.to_string(),
+        tags: image.tags,
+        digests: image.digests,
+        created: image.created.map(timestamp),
+        size: image.size,
+        platform: Some(image.platform.into()),
+    }
+}
+
+fn summary(image: &shoal_image::Image) -> v1::ImageSummary {
+    v1::ImageSummary {
+        id: image.id.to_string(),
+        tags: image.tags.clone(),
+        digests: image.digests.clone(),
+        created: None,
+        size: image.size,
+        platform: Some(image.platform.clone().into()),
+    }
+}
+
+fn layer(layer: LayerProgress) -> v1::LayerProgress {
+    let state = match layer.state {
+        LayerState::Waiting => "waiting",
+        LayerState::Downloading => "downloading",
+        LayerState::Exists => "exists",
+        LayerState::Done => "done",
+        LayerState::Uploading => "uploading",
+        LayerState::Mounted => "mounted",
+        LayerState::Packing => "packing",
+    };
+    v1::LayerProgress {
+        digest: layer.digest.to_string(),
+        state: state.to_owned(),
+        current_bytes: layer.current,
+        total_bytes: layer.total,
+    }
+}
+
+fn progress(event: PullEvent) -> PullImageProgress {
+    let progress = match event {
+        PullEvent::Resolved(digest) => Progress::ResolvedDigest(digest.to_string()),
+        PullEvent::Layer(progress) => Progress::Layer(layer(progress)),
+    };
+    PullImageProgress { progress: Some(progress) }
+}
+
+fn pushed(progress: push_image_progress::Progress) -> PushImageProgress {
+    PushImageProgress { progress: Some(progress) }
+}
+
+/// Each method implements the `Images` RPC of the same name, which documents its behavior.
+impl ImageOps {
+    pub(crate) async fn check_login(
+        &self,
+        request: v1::CheckLoginRequest,
+    ) -> Result<v1::CheckLoginResponse, OpError> {
+        let login = request.login.unwrap_or_default();
+        let registry = login.registry.clone();
+        self.images.check_login(&registry, registry_auth::credentials(login)).await?;
+        Ok(v1::CheckLoginResponse {})
+    }
+
+    pub(crate) async fn resolve_image(
+        &self,
+        request: v1::ResolveImageRequest,
+    ) -> Result<v1::ResolveImageResponse, OpError> {
+        let v1::ResolveImageRequest { reference, login } = request;
+        let reference = Reference::from_str(&reference)?;
+        let found = self.images.pin(&reference, &self.node.logins(login)).await?;
+        let (digest, remembered) = (found.digest.to_string(), found.is_remembered);
+        Ok(v1::ResolveImageResponse { digest, remembered })
+    }
+
+    pub(crate) fn pull_image(
+        &self,
+        request: v1::PullImageRequest,
+    ) -> Result<OpStream<PullImageProgress>, OpError> {
+        let reference = Reference::from_str(&request.reference)?;
+        let platform = platform(request.platform);
+        let name = request.reference;
+        let logins = self.node.logins(request.login);
+        let (images, history) = (self.images.clone(), Arc::clone(self.singles.history()));
+        let (sender, stream) = mpsc::channel(BACKLOG);
+        tokio::spawn(async move {
+            let tell = sender.clone();
+            let pull = images.pull(&reference, &platform, &logins, |event| {
+                // A client that reads slowly sees fewer steps.
+                let _ = tell.try_send(Ok(progress(event)));
+            });
+            let result = tokio::select! {
+                result = pull => result,
+                // The client went away: so does the work, unless others wait for it too.
+                () = sender.closed() => return,
+            };
+            let last = match result {
+                Ok(image) => {
+                    note(&history, "pull", image.id.as_str(), &name);
+                    Ok(PullImageProgress { progress: Some(Progress::Done(summary(&image))) })
+                }
+                Err(error) => Err(error.into()),
+            };
+            // Gone meanwhile: nobody to tell.
+            let _ = sender.send(last).await;
+        });
+        Ok(Box::pin(ReceiverStream::new(stream)))
+    }
+
+    pub(crate) fn push_image(
+        &self,
+        request: v1::PushImageRequest,
+    ) -> Result<OpStream<PushImageProgress>, OpError> {
+        use push_image_progress::Progress;
+        let v1::PushImageRequest { reference, login } = request;
+        let reference = Reference::from_str(&reference)?;
+        let logins = self.node.logins(login);
+        let images = self.images.clone();
+        let (sender, stream) = mpsc::channel(BACKLOG);
+        tokio::spawn(async move {
+            let tell = sender.clone();
+            let push = images.push(&reference, &logins, |event| {
+                if let PullEvent::Layer(progress) = event {
+                    let _ = tell.try_send(Ok(pushed(Progress::Layer(layer(progress)))));
+                }
+            });
+            let result = tokio::select! {
+                result = push => result,
+                () = sender.closed() => return,
+            };
+            let last = result.map(|digest| pushed(Progress::Done(digest.to_string())));
+            // Gone meanwhile: nobody to tell.
+            let _ = sender.send(last.map_err(OpError::from)).await;
+        });
+        Ok(Box::pin(ReceiverStream::new(stream)))
+    }
+
+    pub(crate) async fn import_image(
+        &self,
+        request: OpStream<v1::ImportImageRequest>,
+        caller: Caller,
+        process: Option<i32>,
+    ) -> Result<v1::ImportImageResponse, OpError> {
+        use import_image_request::Part;
+        let mut parts = request;
+        let first = parts.next().await.transpose()?.and_then(|first| first.part);
+        let Some(Part::Header(header)) = first else {
+            return Err(OpError::Invalid("an import begins with its header".to_owned()));
+        };
+        let reference = match header.reference.as_str() {
+            "" => None,
+            name => Some(name.parse()?),
+        };
+        let mut options = ImportOptions { reference, ..ImportOptions::default() };
+        options.cmd = header.cmd;
+        options.entrypoint = header.entrypoint;
+        options.env = header.env;
+        options.expose = header.expose;
+        options.working_dir = Some(header.working_dir).filter(|dir| !dir.is_empty());
+        options.user = Some(header.user).filter(|user| !user.is_empty());
+        options.labels = header.labels;
+        options.changes = header.changes;
+        options.platform = platform(header.platform);
+        if !header.comment.is_empty() {
+            options.comment = header.comment;
+        }
+        let parts = parts.map(|part| match part?.part {
+            Some(Part::Archive(part)) => Ok(part),
+            _ => Err(OpError::Invalid("an import has one header, and then its archive".to_owned())),
+        });
+        let archive = Given::new(caller.clone(), process, parts).await?;
+        let image = tokio::select! {
+            image = self.images.import(archive, options) => image?,
+            () = caller.gone() => return Err(OpError::Cancelled("nobody waits for the image any more".to_owned())),
+        };
+        let name = image.tags.first().map_or("", |name| name);
+        note(self.singles.history(), "import", image.id.as_str(), name);
+        Ok(v1::ImportImageResponse { image: Some(summary(&image)) })
+    }
+
+    pub(crate) async fn list_images(
+        &self,
+        request: v1::ListImagesRequest,
+    ) -> Result<v1::ListImagesResponse, OpError> {
+        let labels = request.labels;
+        let images = match labels.is_empty() {
+            true => self.images.list().await,
+            // Their configurations have to be read for it.
+            false => self.images.labelled(labels).await,
+        };
+        let images = images?;
+        let images = images.into_iter().map(wire).collect();
+        Ok(v1::ListImagesResponse { images })
+    }
+
+    pub(crate) async fn remove_image(
+        &self,
+        request: v1::RemoveImageRequest,
+    ) -> Result<v1::RemoveImageResponse, OpError> {
+        let removed = manage::remove(&self.singles, request).await?;
+        Ok(v1::RemoveImageResponse {
+            untagged: removed.untagged,
+            deleted: removed.deleted.iter().map(ToString::to_string).collect(),
+        })
+    }
+
+    pub(crate) async fn tag_image(
+        &self,
+        request: v1::TagImageRequest,
+    ) -> Result<v1::TagImageResponse, OpError> {
+        let name = request.name.clone();
+        manage::tag(&self.node, request).await?;
+        let image = self.images.resolve(&name).await.ok().flatten();
+        let id = image.map(|image| image.id.to_string()).unwrap_or_default();
+        note(self.singles.history(), "tag", &id, &name);
+        Ok(v1::TagImageResponse {})
+    }
+
+    pub(crate) async fn inspect_image(
+        &self,
+        request: v1::InspectImageRequest,
+    ) -> Result<v1::InspectImageResponse, OpError> {
+        manage::inspect(&self.node, &request.image).await
+    }
+
+    pub(crate) async fn prune_images(
+        &self,
+        request: v1::PruneImagesRequest,
+    ) -> Result<v1::PruneImagesResponse, OpError> {
+        manage::prune(&self.node, request).await
+    }
+
+    pub(crate) fn save_images(
+        &self,
+        request: v1::SaveImagesRequest,
+    ) -> Result<OpStream<v1::ImageArchive>, OpError> {
+        Ok(manage::save(&self.node, request.images))
+    }
+
+    pub(crate) async fn load_images(
+        &self,
+        request: OpStream<v1::ArchivePart>,
+        caller: Caller,
+        process: Option<i32>,
+    ) -> Result<v1::LoadImagesResponse, OpError> {
+        let loaded = manage::load(&self.node, request, caller, process).await?;
+        for image in &loaded.images {
+            let name = image.names.first().map_or("", |name| name);
+            note(self.singles.history(), "load", &image.id, name);
+        }
+        Ok(loaded)
+    }
+
+    pub(crate) async fn verify_images(
+        &self,
+        request: v1::VerifyImagesRequest,
+    ) -> Result<v1::VerifyImagesResponse, OpError> {
+        manage::verify(&self.node, request.images).await
+    }
+}

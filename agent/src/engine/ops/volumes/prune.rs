@@ -1,0 +1,90 @@
+//! Removes unused volumes.
+
+use regex::bytes::RegexSetBuilder;
+use shoal_proto::v1::{
+    ListVolumesRequest, PruneVolumesRequest, PruneVolumesResponse, Volume, VolumeRequest,
+};
+
+use super::VolumeOps;
+use crate::engine::Caller;
+use crate::engine::node::VolumeError;
+use crate::engine::ops::{OpError, labels};
+
+impl VolumeOps {
+    /// Removes the unused volumes that match `request`. Stops early if the client disconnects.
+    ///
+    /// # Errors
+    /// Fails if a name pattern is invalid or the volumes cannot be listed.
+    pub(crate) async fn prune_volumes(
+        &self,
+        request: PruneVolumesRequest,
+        caller: Caller,
+    ) -> Result<PruneVolumesResponse, OpError> {
+        let is_selected = selector(request)?;
+        let listed = self.list_volumes(ListVolumesRequest { sizes: true }, caller.clone()).await?;
+        let mut response = PruneVolumesResponse::default();
+        for volume in listed.volumes.into_iter().filter(is_selected) {
+            if caller.is_gone() {
+                break;
+            }
+            // Removal checks again that the volume is unused.
+            match self.remove_volume(VolumeRequest { name: volume.name.clone() }).await {
+                Ok(_) => {
+                    response.freed_bytes += volume.size;
+                    response.removed.push(volume.name);
+                }
+                Err(OpError::Volume(VolumeError::Missing(_))) => {}
+                Err(error) => response.errors.push(error.to_string()),
+            }
+        }
+        Ok(response)
+    }
+}
+
+/// Compiles `request` into a predicate that selects the volumes to remove.
+fn selector(request: PruneVolumesRequest) -> Result<impl Fn(&Volume) -> bool, OpError> {
+    let names = RegexSetBuilder::new(&request.name_patterns).unicode(false).build();
+    let names = names.map_err(|error| OpError::Invalid(format!("invalid name filter: {error}")))?;
+    Ok(move |volume: &Volume| {
+        volume.used_by.is_empty()
+            && (request.all || volume.anonymous)
+            && (names.is_empty() || names.is_match(volume.name.as_bytes()))
+            && labels::matches(&volume.labels, &request.labels, &request.without_labels)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn named_volumes_require_all_and_used_volumes_are_kept() {
+        let list = |text: &str| -> Vec<_> { text.split_whitespace().map(str::to_owned).collect() };
+        let volume = |name: &str, anonymous, used_by| Volume {
+            name: name.to_owned(),
+            labels: [("team".to_owned(), "a".to_owned())].into(),
+            anonymous,
+            used_by: list(used_by),
+            ..Volume::default()
+        };
+        let volumes = [volume("a", true, ""), volume("b", false, ""), volume("c", true, "web")];
+        for (all, names, with, without, expected) in [
+            (false, "", "", "", "a"),
+            (true, "", "", "", "a b"),
+            (true, "b x", "", "", "b"),
+            (true, "", "other", "", ""),
+            (true, "", "", "other", "a b"),
+            (true, "", "", "team", ""),
+        ] {
+            let request = PruneVolumesRequest {
+                all,
+                name_patterns: list(names),
+                labels: list(with),
+                without_labels: list(without),
+            };
+            let selected = volumes.iter().cloned().filter(selector(request.clone()).unwrap());
+            let selected: Vec<_> = selected.map(|volume| volume.name).collect();
+            assert_eq!(selected, list(expected), "{request:?}");
+        }
+    }
+}
