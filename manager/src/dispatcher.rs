@@ -24,11 +24,11 @@ use shoal_core::settings::Settings;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{
     AgentMessage, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, EndSearchResponse,
-    FindBlobRequest, FindBlobResponse, Hello, ManagerMessage, NodeState, PlaceContainerRequest,
-    PlaceContainerResponse, PublishLogsRequest, PublishLogsResponse, Redirect,
-    TellRemovedImagesRequest, TellRemovedImagesResponse, agent_message, manager_message,
+    ErrorReason, FindBlobRequest, FindBlobResponse, Hello, ManagerMessage, NodeState,
+    PlaceContainerRequest, PlaceContainerResponse, PublishLogsRequest, PublishLogsResponse,
+    Redirect, TellRemovedImagesRequest, TellRemovedImagesResponse, agent_message,
+    dispatcher_server, manager_message,
 };
-use shoal_proto::v1::{ErrorReason, dispatcher_server};
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::calling_node;
 use tokio::time::Instant;

@@ -14,8 +14,8 @@ use prost::Message;
 use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::{Store, Task};
 use shoal_manager::ca::Credentials;
-use shoal_proto::NodeId;
-use shoal_proto::v1::{ContainerStatsRequest, TaskState};
+use shoal_proto::v1::{ContainerStatsRequest, ErrorReason, TaskState};
+use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::Principal;
 use shoal_rpc::dial::{node_endpoint, root_cause};
 use shoal_rpc::limit::decode::checked_answer;
@@ -201,7 +201,8 @@ impl Reach {
                 return Err(Status::not_found(format!(
                     "no such container on this node: {name}; for those of others ask on a manager \
                      ({managers})"
-                )));
+                ))
+                .with_object(ErrorReason::NotFound, "container", &name));
             }
         }
         Ok(())
@@ -215,7 +216,11 @@ impl Reach {
         let task = match lookup::container(store, name) {
             Ok(task) => task,
             Err(error @ LookupError::Missing { .. }) if lookup::is_services_name(store, name) => {
-                return Err(Status::not_found(error.to_string()));
+                return Err(Status::not_found(error.to_string()).with_object(
+                    ErrorReason::NotFound,
+                    "container",
+                    name,
+                ));
             }
             Err(LookupError::Missing { .. }) if self.singles.find(name).is_ok() => return Ok(None),
             // The beginning of an id.
@@ -276,10 +281,17 @@ impl Reach {
             let managers = self.managers.addresses().join(", ");
             return Err(Status::failed_precondition(format!(
                 "only managers reach into other nodes: ask on one ({managers})"
-            )));
+            ))
+            .with_reason(ErrorReason::NotManager));
         };
         let node = id.parse::<NodeId>().ok().and_then(|id| manager.store().node(id).cloned());
-        let node = node.ok_or_else(|| Status::not_found(format!("no such node: {id}")))?;
+        let node = node.ok_or_else(|| {
+            Status::not_found(format!("no such node: {id}")).with_object(
+                ErrorReason::NotFound,
+                "node",
+                id,
+            )
+        })?;
         let (name, address) = (&node.spec.name, &node.status.address);
         let unreachable = |error: tonic::transport::Error| {
             let why = root_cause(&error);

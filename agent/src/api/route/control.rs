@@ -2,6 +2,8 @@
 //! about where to ask.
 
 use http::{Request, Response};
+use shoal_proto::StatusExt;
+use shoal_proto::v1::ErrorReason;
 use tonic::Status;
 use tonic::body::Body;
 use tower::ServiceExt;
@@ -30,19 +32,21 @@ impl Control {
                 Err(never) => match never {},
             },
             Role::Worker | Role::Unknown if self.managers.is_removed() => refuse(
+                ErrorReason::NodeRemoved,
                 "this node was taken out of the cluster, or the cluster went on without it; to join \
                  again, start the agent with an empty --data-dir, --join and --token"
                     .to_owned(),
             ),
             Role::Worker | Role::Unknown => {
                 let managers = self.managers.addresses().join(", ");
-                refuse(format!(
+                refuse(ErrorReason::NotManager, format!(
                     "this node is a worker: ask on a manager ({managers}), where \"ctl node promote {}\" \
                      makes a manager of it; images and single containers of this node can be seen to here",
                     self.node
                 ))
             }
             Role::Locked => refuse(
+                ErrorReason::ManagerLocked,
                 "this manager is locked: unlock it with \"ctl cluster unlock\"; the key is shown by \
                  \"ctl cluster unlock-key\" on a manager that runs"
                     .to_owned(),
@@ -51,6 +55,6 @@ impl Control {
     }
 }
 
-fn refuse(message: String) -> Response<Body> {
-    Status::failed_precondition(message).into_http()
+fn refuse(reason: ErrorReason, message: String) -> Response<Body> {
+    Status::failed_precondition(message).with_reason(reason).into_http()
 }
