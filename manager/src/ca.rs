@@ -14,9 +14,8 @@ mod token;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use shoal_files::atomic::FileError;
 use shoal_rpc::identity::{NodeIdentity, node_name};
-
-use crate::file::FileError;
 
 pub use cluster::ClusterCa;
 pub use credentials::Credentials;

@@ -5,9 +5,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use shoal_files::atomic::{self, FileError};
 use shoal_proto::v1::ClusterState;
 
-use crate::file::{self, FileError};
 use crate::raft::DataKey;
 
 /// The data key's file in a node's folder.
@@ -142,7 +142,7 @@ pub fn remove(dir: &Path) -> std::io::Result<()> {
 /// It is sealed and `unlock` does not open it; the file can't be used.
 pub fn load_or_create(dir: &Path, unlock: Option<&UnlockKey>) -> Result<DataKey, KeyError> {
     let path = dir.join(FILE);
-    let Some(text) = file::read(&path)? else {
+    let Some(text) = atomic::read(&path)? else {
         let key = DataKey::generate();
         store(dir, &key, unlock)?;
         return Ok(key);
@@ -166,7 +166,7 @@ pub fn store(dir: &Path, key: &DataKey, unlock: Option<&UnlockKey>) -> Result<()
         None => digits,
         Some(unlock) => seal_line(&unlock.0, PLACE, &digits),
     };
-    Ok(file::write(&dir.join(FILE), text)?)
+    Ok(atomic::write(&dir.join(FILE), text)?)
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -9,7 +9,6 @@ pub mod ca;
 mod ca_rotation;
 mod caller_identity;
 mod dispatcher;
-pub mod file;
 mod join;
 pub mod keys;
 mod leader;

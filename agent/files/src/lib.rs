@@ -5,12 +5,14 @@
 //! The runtime copies and exports containers' files with it, and images' layers are made by it.
 
 pub mod archive;
+pub mod atomic;
 pub mod device;
 pub mod free_space;
 pub mod fsync;
 mod mount_table;
 mod pack;
 pub mod preexisting_symlinks;
+mod remove;
 mod resolve;
 mod safe_dir;
 pub mod shared_dirs;
@@ -24,6 +26,7 @@ mod xattr;
 
 pub use mount_table::{MountEntry, MountTable};
 pub use pack::{Packer, Source, is_packed_whole};
+pub use remove::{remove_file, remove_tree};
 pub use resolve::{MAX_PATH, resolve};
 pub use safe_dir::{Folder, kind, mode, regular, regular_at, split, times};
 pub use sparse::{has_holes, next_data};

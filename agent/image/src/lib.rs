@@ -45,7 +45,6 @@ mod oci;
 mod peers;
 mod progress;
 mod registry;
-mod remove;
 mod signature;
 mod store;
 mod task;
@@ -70,7 +69,6 @@ pub use registry::{
     ClientCertificate, Credentials, HostConfig, Logins, Mirror, MirrorError, RegistryConfig,
     RegistryError,
 };
-pub use remove::{remove_file, remove_tree};
 pub use shoal_proto::spec::platform::{Platform, PlatformError};
 pub use signature::{KeyError, PublicKey, Scope, Signers};
 pub use store::blob_reader::OpenBlob;

@@ -26,6 +26,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::pipe2;
+use shoal_files::atomic;
 
 use crate::exit::ExitStatus;
 use crate::log::sink::Sink;
@@ -322,7 +323,7 @@ impl<'a> Shim<'a> {
         let record = exit.encode();
         // Read by agents that come later. Without space for it the exit code is lost to them, and
         // the container counts as one whose shim died.
-        let _ = write_atomically(&ExitStatus::path(&self.settings.dir), record.as_bytes());
+        let _ = atomic::replace_unsynced(&ExitStatus::path(&self.settings.dir), record.as_bytes());
         self.relay.finish(&exit);
         for mut connection in self.waiting.drain(..) {
             let _ = shim_protocol::reply(&mut connection, shim_protocol::OK, record.as_bytes());
@@ -406,12 +407,6 @@ impl Inner {
             let _ = nix::unistd::dup2_stderr(stderr);
         }
     }
-}
-
-fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let partial = path.with_extension("partial");
-    fs::write(&partial, bytes)?;
-    fs::rename(partial, path)
 }
 
 /// `oom_kill N` in v1's memory.oom_control and v2's memory.events.

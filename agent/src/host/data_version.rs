@@ -46,7 +46,7 @@ pub(crate) fn keep(data_dir: &Path) -> anyhow::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    shoal_manager::file::write(&path, format!("{FORMAT}\n"))
+    shoal_files::atomic::write(&path, format!("{FORMAT}\n"))
         .with_context(|| format!("can't write {}", path.display()))
 }
 

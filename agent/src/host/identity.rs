@@ -55,7 +55,7 @@ impl Identity {
     pub(crate) fn save(&self, data_dir: &Path) -> anyhow::Result<()> {
         let path = file(data_dir);
         let text = format!("{}\n{}\n", self.node, self.cluster);
-        shoal_manager::file::write(&path, text)
+        shoal_files::atomic::write(&path, text)
             .with_context(|| format!("can't write {}", path.display()))
     }
 }

@@ -7,6 +7,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
+use shoal_files::atomic;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{ClusterState, NodeRole, RootCa};
 use time::OffsetDateTime;
@@ -15,7 +16,6 @@ use super::{
     CLOCK_SKEW, CLUSTER_DATA, CaError, MANAGER_NAME, NodeCertificate, NodeIdentity, ROOT_CERT,
     ROOT_KEY, ROOT_NAME, ROOT_VALIDITY, WORKER_NAME, inspect, node_name,
 };
-use crate::file;
 
 /// The cluster's root key and certificate.
 pub struct ClusterCa {
@@ -37,7 +37,7 @@ impl ClusterCa {
     pub fn open_or_create(dir: &Path, cluster: &str, now: SystemTime) -> Result<Self, CaError> {
         let key_path = dir.join(ROOT_KEY);
         let cert_path = dir.join(ROOT_CERT);
-        match (file::read(&key_path)?, file::read(&cert_path)?) {
+        match (atomic::read(&key_path)?, atomic::read(&cert_path)?) {
             (Some(key_pem), Some(cert_pem)) => {
                 let key = KeyPair::from_pem(&key_pem)
                     .map_err(|source| CaError::Unreadable { path: key_path, source })?;
@@ -48,7 +48,7 @@ impl ClusterCa {
             (None, Some(_)) => Err(CaError::Missing { missing: key_path, there: cert_path }),
             (None, None) => {
                 for there in [dir.to_owned(), dir.with_file_name(CLUSTER_DATA)] {
-                    if file::is_used(&there)? {
+                    if atomic::is_used(&there)? {
                         return Err(CaError::Missing { missing: key_path, there });
                     }
                 }
@@ -68,15 +68,15 @@ impl ClusterCa {
         now: SystemTime,
     ) -> Result<Self, CaError> {
         Self::check_root(&root, now)?;
-        if !file::is_used(dir)? {
-            file::make_folder(dir, [(ROOT_CERT, &root.cert_pem), (ROOT_KEY, &root.key_pem)])?;
+        if !atomic::is_used(dir)? {
+            atomic::make_folder(dir, [(ROOT_CERT, &root.cert_pem), (ROOT_KEY, &root.key_pem)])?;
         }
         Self::new(root.clone(), root.cert_pem, cluster)
     }
 
     fn create(dir: &Path, cluster: &str, now: SystemTime) -> Result<Self, CaError> {
         let root = Self::make_root(cluster, now)?;
-        file::make_folder(dir, [(ROOT_CERT, &root.cert_pem), (ROOT_KEY, &root.key_pem)])?;
+        atomic::make_folder(dir, [(ROOT_CERT, &root.cert_pem), (ROOT_KEY, &root.key_pem)])?;
         Self::new(root.clone(), root.cert_pem, cluster)
     }
 

@@ -11,13 +11,13 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use shoal_files::atomic;
 use shoal_rpc::identity::NodeIdentity;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 use super::inspect;
 use super::token::ca_digests;
 use super::{CLOCK_SKEW, CaError, MANAGER_NAME};
-use crate::file;
 use crate::keys::{is_sealed, open_line, seal_line};
 use crate::raft::DataKey;
 
@@ -205,7 +205,7 @@ impl NodeCertificate {
         };
         let parts = [&key, &self.cert_pem, &self.roots_pem];
         let text: String = parts.iter().map(|part| format!("{}\n", part.trim())).collect();
-        Ok(file::write(&dir.join(FILE), text)?)
+        Ok(atomic::write(&dir.join(FILE), text)?)
     }
 
     /// Reads what [`Self::store`] has written; none in a folder without it. One that has expired
@@ -220,7 +220,7 @@ impl NodeCertificate {
         data_key: Option<&DataKey>,
     ) -> Result<Option<Self>, CaError> {
         let path = dir.join(FILE);
-        let Some(mut text) = file::read(&path)? else { return Ok(None) };
+        let Some(mut text) = atomic::read(&path)? else { return Ok(None) };
         if is_sealed(&text) {
             let (key, rest) = text.split_once('\n').unwrap_or((&text, ""));
             let key = data_key.and_then(|data_key| open_line(data_key, PLACE, key));

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use prost::Message as _;
 use raft::eraftpb::{Message, Snapshot};
 use shoal_core::store::Store;
+use shoal_files::atomic;
 use shoal_proto::v1::StoreSnapshot;
 
 use super::storage::Mark;
 use super::{DataKey, Members, RaftError};
-use crate::file;
 
 /// The store with who was in the group, as it is kept and sent.
 pub(super) fn encode(store: &Store, members: &Members) -> Vec<u8> {
@@ -63,7 +63,7 @@ impl SnapshotFiles {
     pub(super) fn write(&self, mark: Mark, body: &[u8]) -> Result<(), RaftError> {
         let path = self.path(mark);
         let sealed = self.key.seal(&place(mark), body);
-        let written = file::replace(&path, |file| {
+        let written = atomic::replace(&path, |file| {
             file.write_all(&crc32(&sealed).to_le_bytes())?;
             file.write_all(&sealed)
         });

@@ -15,13 +15,12 @@ use std::sync::Arc;
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
-use shoal_files::device;
+use shoal_files::{device, remove_tree};
 
 use super::Room;
 use super::attributes;
 use super::dir_handles::{self, Directories};
 use super::path::{self, Name};
-use crate::remove::remove_tree;
 use shoal_files::archive::{Archive, Entry, Kind, TarError};
 use shoal_files::truncate::excerpt_of;
 

@@ -6,10 +6,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use shoal_files::remove_tree;
+
 use super::Inner;
 use super::layout::{Layout, names};
 use crate::error::ImageError;
-use crate::remove::remove_tree;
 
 /// Between tries at what could not be deleted.
 const AGAIN: Duration = Duration::from_secs(60);

@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
+use shoal_files::atomic;
 
 use super::Inner;
 use super::content::Content;
@@ -141,7 +142,7 @@ impl Steps {
     fn synced(&self, number: u64) {
         let path = self.dir.with_file_name(SYNCED);
         // Without it a power cut costs some steps, which then run again.
-        if let Err(error) = replace(&path, number.to_string().as_bytes()) {
+        if let Err(error) = atomic::replace_unsynced(&path, number.to_string().as_bytes()) {
             tracing::warn!(%error, "can't remember what of the build cache is on the disk");
         }
     }
@@ -149,7 +150,8 @@ impl Steps {
     fn write(&self, id: &Digest, entry: &Entry) -> Result<(), ImageError> {
         let path = self.path(id);
         let bytes = serde_json::to_vec(entry).unwrap_or_default();
-        replace(&path, &bytes).map_err(|error| ImageError::io("write", &path, error))
+        atomic::replace_unsynced(&path, &bytes)
+            .map_err(|error| ImageError::io("write", &path, error))
     }
 }
 
@@ -184,12 +186,6 @@ impl State {
 /// The number of an hour since 1970.
 fn hour(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs() / 3600
-}
-
-/// Replaces a file so that whoever is killed leaves the old or the new one.
-fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let new = path.with_extension("new");
-    fs::write(&new, bytes).and_then(|()| fs::rename(&new, path))
 }
 
 impl Inner {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use flate2::write::GzEncoder;
-use shoal_files::kind;
+use shoal_files::{atomic, kind};
 
 use super::content::{Content, Description, Layer, LayerBlob, State};
 use super::{Inner, Lease};
@@ -276,9 +276,8 @@ fn description(diff_id: &Digest, layer: &Layer) -> Vec<u8> {
 
 /// Writes that down for a layer that no image has yet.
 fn describe(folder: &Path, diff_id: &Digest, layer: &Layer) -> Result<(), ImageError> {
-    let (new, place) = (folder.join("layer.new"), folder.join("layer.json"));
-    let written = fs::write(&new, description(diff_id, layer));
-    let written = written.and_then(|()| fs::rename(&new, &place));
+    let place = folder.join("layer.json");
+    let written = atomic::replace_unsynced(&place, description(diff_id, layer));
     written.map_err(|error| ImageError::io("write", &place, error))
 }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustix::fs::syncfs;
+use shoal_files::atomic;
 use tokio::sync::watch;
 
 use super::index::Index;
@@ -105,8 +106,7 @@ impl Catalog {
         self.change(change, |index| {
             let mut bytes = boot().into_bytes();
             serde_json::to_writer(&mut bytes, &**index)?;
-            let new = self.recent.with_extension("new");
-            fs::write(&new, bytes).and_then(|()| fs::rename(&new, &self.recent))
+            atomic::replace_unsynced(&self.recent, bytes)
         })
     }
 
@@ -131,7 +131,8 @@ impl Catalog {
 
     /// The disk must have by now what it names.
     fn write(&self, index: &Arc<Index>) -> io::Result<()> {
-        replace(&self.path, &serde_json::to_vec(&**index)?)?;
+        let bytes = serde_json::to_vec(&**index)?;
+        atomic::replace(&self.path, |file| file.write_all(&bytes))?;
         *self.settled.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(index);
         Ok(())
     }
@@ -171,23 +172,6 @@ fn left_over(recent: &Path, settled: &Index) -> Option<Index> {
     let (bytes, boot) = (fs::read(recent).ok()?, boot());
     let index = bytes.strip_prefix(boot.as_bytes()).filter(|_| !boot.is_empty())?;
     Index::read(index).ok().filter(|index| index.is_after(settled))
-}
-
-/// Replaces a file so that a crash leaves the old or the new one.
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let written = File::create(&new).and_then(|mut file| {
-        file.write_all(bytes)?;
-        file.sync_all()
-    });
-    if let Err(error) = written.and_then(|()| fs::rename(&new, path)) {
-        let _ = fs::remove_file(&new);
-        return Err(error);
-    }
-    match path.parent() {
-        Some(folder) => File::open(folder)?.sync_all(),
-        None => Ok(()),
-    }
 }
 
 #[cfg(test)]

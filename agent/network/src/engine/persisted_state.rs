@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use shoal_files::atomic;
 
 pub(super) struct Kept<T> {
     file: PathBuf,
@@ -27,10 +28,8 @@ impl<T: Default + PartialEq + Serialize + DeserializeOwned> Kept<T> {
         if value == self.value {
             return;
         }
-        let new = self.file.with_extension("new");
         let text = serde_json::to_vec(&value).map_err(std::io::Error::from);
-        let written = text.and_then(|text| fs::write(&new, text));
-        if let Err(error) = written.and_then(|()| fs::rename(&new, &self.file)) {
+        if let Err(error) = text.and_then(|text| atomic::replace_unsynced(&self.file, text)) {
             tracing::warn!(%error, file = %self.file.display(), "an agent that starts anew won't find it");
         }
         self.value = value;

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use shoal_files::atomic;
 use tokio::time::{sleep, timeout};
 
 use super::OWN_PROGRAM;
@@ -98,9 +99,7 @@ pub(super) fn list(dir: &Path) -> Vec<Process> {
 pub(super) fn add(dir: &Path, process: &Process) -> io::Result<()> {
     let all = list(dir);
     let text: String = all.iter().chain([process]).map(Process::text).collect();
-    let new = dir.join("processes.new");
-    fs::write(&new, text)?;
-    fs::rename(new, dir.join(FILE))
+    atomic::replace_unsynced(&dir.join(FILE), text)
 }
 
 /// Kills all of them.

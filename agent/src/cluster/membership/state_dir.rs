@@ -151,7 +151,7 @@ impl NodeFolder {
 
     pub(crate) fn write_bytes(&self, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
         let path = self.path.join(name);
-        shoal_manager::file::write(&path, bytes)
+        shoal_files::atomic::write(&path, bytes)
             .with_context(|| format!("can't write {}", path.display()))
     }
 }

@@ -85,7 +85,7 @@ fn write_new(path: &Path, text: &str) -> io::Result<()> {
 }
 
 fn clear(path: &Path) -> io::Result<()> {
-    match shoal_image::remove_file(path) {
+    match shoal_files::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

@@ -72,7 +72,7 @@ impl Fabric {
                 };
                 let free = SUBNETS.into_iter().find(|subnet| !overlaps(subnet));
                 let subnet = free.unwrap_or(SUBNETS[0]);
-                if let Err(error) = shoal_manager::file::write(file, subnet.to_string()) {
+                if let Err(error) = shoal_files::atomic::write(file, subnet.to_string()) {
                     tracing::warn!(%error, "can't keep the node's own subnet on disk");
                 }
                 subnet

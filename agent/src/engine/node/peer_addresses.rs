@@ -120,7 +120,7 @@ impl Hosts {
         }
         let known = names.iter().filter_map(|(name, address)| Some((name, (*address)?)));
         let text: String = known.map(|(name, address)| format!("{name} {address}\n")).collect();
-        if let Err(error) = shoal_manager::file::write(&self.file, text) {
+        if let Err(error) = shoal_files::atomic::write(&self.file, text) {
             tracing::warn!(%error, "can't keep on disk where other nodes are");
         }
         true

@@ -13,10 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use shoal_files::atomic;
 use shoal_files::fsync::sync_entry;
-use shoal_manager::file;
 
-const PARTIAL: &str = "partial";
 /// Between two tries to save.
 pub(super) const AGAIN: Duration = Duration::from_millis(200);
 
@@ -39,7 +38,7 @@ impl Records {
             for entry in fs::read_dir(folder)? {
                 let path = entry?.path();
                 // Not finished when an agent before this one ended.
-                if path.extension().is_some_and(|ending| ending == PARTIAL) {
+                if path.extension().is_some_and(|ending| ending == atomic::PARTIAL_EXTENSION) {
                     fs::remove_file(&path)?;
                 }
             }
@@ -55,10 +54,10 @@ impl Records {
     /// There is room for it nowhere.
     pub(crate) fn save(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut is_catching_up = self.lock();
-        let Err(error) = replace(&self.dir.join(name), bytes) else {
+        let Err(error) = atomic::replace_unsynced(&self.dir.join(name), bytes) else {
             return remove(&self.spare.join(name));
         };
-        replace(&self.spare.join(name), bytes).map_err(|_| error)?;
+        atomic::replace_unsynced(&self.spare.join(name), bytes).map_err(|_| error)?;
         // For a reboot before there is room. Where it fails, the spare one counts until then.
         let _ = overwrite(&self.dir.join(name), bytes);
         self.catch_up(&mut is_catching_up);
@@ -92,7 +91,10 @@ impl Records {
         for entry in fs::read_dir(&self.spare)? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
-                replace(&self.dir.join(entry.file_name()), &fs::read(entry.path())?)?;
+                atomic::replace_unsynced(
+                    &self.dir.join(entry.file_name()),
+                    fs::read(entry.path())?,
+                )?;
                 remove(&entry.path())?;
             }
         }
@@ -105,7 +107,7 @@ impl Records {
 
     /// The same, and a power cut changes nothing about it. Waits for the disk.
     pub(crate) fn save_for_good(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        file::replace(&self.dir.join(name), |file| file.write_all(bytes))
+        atomic::replace(&self.dir.join(name), |file| file.write_all(bytes))
     }
 
     /// Waits until the disk has what was saved last, or that it was removed.
@@ -160,19 +162,6 @@ impl Records {
         names.retain(|name| !name.contains('.'));
         Ok(names)
     }
-}
-
-/// Without a wait for the disk.
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let partial = path.with_extension(PARTIAL);
-    let write = || {
-        fs::write(&partial, bytes)?;
-        fs::rename(&partial, path)
-    };
-    write().inspect_err(|_| {
-        // The first error tells more.
-        let _ = fs::remove_file(&partial);
-    })
 }
 
 /// In the room that the old one has, if that is enough.

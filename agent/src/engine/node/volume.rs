@@ -21,8 +21,7 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 use shoal_files::fsync::sync_entry;
-use shoal_image::remove_tree;
-use shoal_manager::file;
+use shoal_files::{atomic, remove_tree};
 use shoal_proto::spec::volume::{Kind, Source, VolumeOptionError};
 use shoal_proto::v1::Mount;
 use tokio::sync::watch;
@@ -242,7 +241,7 @@ impl Volumes {
 
     fn write(&self, name: &str, file: &str, value: &impl Serialize) -> Result<(), VolumeError> {
         let write = |text: Vec<u8>| {
-            file::replace(&self.folder(name).join(file), |file| file.write_all(&text))
+            atomic::replace(&self.folder(name).join(file), |file| file.write_all(&text))
         };
         let text = serde_json::to_vec(value).map_err(io::Error::from);
         text.and_then(write).map_err(self.failed(name))

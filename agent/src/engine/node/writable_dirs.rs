@@ -8,8 +8,8 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use shoal_files::atomic;
 use shoal_files::writable_dirs::{MOST_BYTES, Written};
-use shoal_manager::file;
 
 /// Paths from which on those are dropped that are not there. Until then a disk that is not mounted loses none.
 const MANY: usize = 10_000;
@@ -114,7 +114,7 @@ impl WrittenFolders {
     }
 
     fn replace(&self, written: &Written) -> io::Result<()> {
-        file::replace(&self.file, |file| file.write_all(&written.encode()))?;
+        atomic::replace(&self.file, |file| file.write_all(&written.encode()))?;
         publish(&self.copy, self.group, written)
     }
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use shoal_image::remove_tree;
+use shoal_files::remove_tree;
 use shoal_runtime::is_log_read;
 use tokio::time::Instant;
 

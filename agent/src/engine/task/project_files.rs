@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 
-use shoal_image::{remove_file, remove_tree};
+use shoal_files::{remove_file, remove_tree};
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{FileEntry, FileTree};

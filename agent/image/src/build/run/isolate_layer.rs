@@ -22,12 +22,11 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use rustix::mount::{FsOpenFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsopen};
-use shoal_files::{Folder, is_packed_whole};
+use shoal_files::{Folder, is_packed_whole, remove_tree};
 
 use super::{Command, CommandMount, MountSource, NetworkMode};
 use crate::error::{ImageError, is_full};
 use crate::layer::{Archive, Bound, LayerError, extract_layer, pack_as};
-use crate::remove::remove_tree;
 use crate::store::{Inner, Snapshot, Staging};
 use crate::task::cancel::Stop;
 

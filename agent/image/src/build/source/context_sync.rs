@@ -16,14 +16,13 @@ use std::sync::Arc;
 
 use rustix::fs::{FileType, fremovexattr};
 use sha2::{Digest as _, Sha256};
-use shoal_files::{Attributes, Entry, Folder, Walk, kind};
+use shoal_files::{Attributes, Entry, Folder, Walk, kind, remove_tree};
 use shoal_proto::v1::{BuildSecret, KeptFiles, ListedFile};
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 
 use super::context::{Opened, extract_to, receive};
 use crate::build::progress::Report;
-use crate::remove::remove_tree;
 use crate::store::{Held, Inner, boot};
 
 const FILES: &str = "files";

@@ -13,8 +13,8 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use rustix::fs::ResolveFlags;
-use shoal_files::Folder;
 use shoal_files::truncate::excerpt;
+use shoal_files::{Folder, remove_tree};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 
@@ -24,7 +24,6 @@ use super::git_workdir::Workshop;
 use crate::build::solve::builtin_args::is_true;
 use crate::layer::has_room;
 use crate::registry::Reach;
-use crate::remove::remove_tree;
 use crate::store::Inner;
 
 /// Of what git says: its server has a part in that, and may go on without end.

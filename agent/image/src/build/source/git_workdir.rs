@@ -15,9 +15,8 @@ use nix::sched::{CloneFlags, unshare};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind, mount_change};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use shoal_files::remove_tree;
 use tokio::process::{Child, Command};
-
-use crate::remove::remove_tree;
 
 /// Nobody, on every Linux (systemd's documentation, "Users, Groups, UIDs and GIDs").
 pub(in crate::build) const NOBODY: u32 = 65_534;

@@ -1,10 +1,16 @@
-//! Files that only root may read, never half-written. [`replace`] is how all of the manager and the agent
-//! write what a power cut must not take.
+//! Atomic file replacement for the state of agents and managers, in directories that they own.
+//!
+//! Data is written to a sibling with the extension `.partial` and renamed into place, so callers
+//! must serialize writes to one path. Except with [`replace_unsynced`], files get mode 0600 and
+//! survive a power failure.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+/// Extension of the temporary files that a crash can leave behind.
+pub const PARTIAL_EXTENSION: &str = "partial";
 
 /// What the system said of a file or folder.
 #[derive(Debug, thiserror::Error)]
@@ -19,7 +25,11 @@ fn error(path: &Path) -> impl FnOnce(io::Error) -> FileError + '_ {
 }
 
 /// The file's text; none when it is not there.
-pub(crate) fn read(path: &Path) -> Result<Option<String>, FileError> {
+///
+/// # Errors
+///
+/// Fails if the file exists but cannot be read as UTF-8.
+pub fn read(path: &Path) -> Result<Option<String>, FileError> {
     match fs::read_to_string(path) {
         Err(source) if source.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some).map_err(error(path)),
@@ -45,21 +55,39 @@ pub fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), FileError> {
 ///
 /// When it can't be written or its folder is missing; an older file is kept then.
 pub fn replace(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-    let partial = path.with_extension("partial");
-    let written = ignore_missing(fs::remove_file(&partial))
-        .and_then(|()| write_new(&partial, fill))
-        .and_then(|()| fs::rename(&partial, path));
-    if let Err(error) = written {
-        // The first error tells more.
-        let _ = fs::remove_file(&partial);
-        return Err(error);
-    }
+    write_and_rename(path, |partial| {
+        ignore_missing(fs::remove_file(partial))?;
+        write_new(partial, fill)
+    })?;
     sync_dir(parent(path))
 }
 
+/// Replaces the file at `path` without calling fsync. The file's mode follows the umask.
+///
+/// A process crash leaves the old or the new contents. A power failure can leave an empty file.
+///
+/// # Errors
+///
+/// Fails if the file cannot be written or renamed. The old contents are kept in that case.
+pub fn replace_unsynced(path: &Path, contents: impl AsRef<[u8]>) -> io::Result<()> {
+    write_and_rename(path, |partial| fs::write(partial, contents))
+}
+
+fn write_and_rename(path: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    let partial = path.with_extension(PARTIAL_EXTENSION);
+    write(&partial).and_then(|()| fs::rename(&partial, path)).inspect_err(|_| {
+        // Cleanup is best effort: the caller needs the original error.
+        let _ = fs::remove_file(&partial);
+    })
+}
+
 /// Makes the folder with all of the files in it, or nothing. It must be missing or empty.
-pub(crate) fn make_folder(dir: &Path, files: [(&str, &str); 2]) -> Result<(), FileError> {
-    let partial = dir.with_extension("partial");
+///
+/// # Errors
+///
+/// Fails if `dir` is not empty or cannot be written.
+pub fn make_folder(dir: &Path, files: [(&str, &str); 2]) -> Result<(), FileError> {
+    let partial = dir.with_extension(PARTIAL_EXTENSION);
     let make = || {
         ignore_missing(fs::remove_dir_all(&partial))?;
         make_dir(&partial)?;
@@ -74,7 +102,11 @@ pub(crate) fn make_folder(dir: &Path, files: [(&str, &str); 2]) -> Result<(), Fi
 }
 
 /// Whether the folder has anything in it.
-pub(crate) fn is_used(dir: &Path) -> Result<bool, FileError> {
+///
+/// # Errors
+///
+/// Fails if `dir` exists but cannot be listed.
+pub fn is_used(dir: &Path) -> Result<bool, FileError> {
     match fs::read_dir(dir) {
         Ok(mut files) => Ok(files.next().is_some()),
         Err(source) if source.kind() == ErrorKind::NotFound => Ok(false),
