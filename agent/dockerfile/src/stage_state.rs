@@ -217,7 +217,7 @@ impl StageState {
             Kind::Shell(shell) => set(config, "Shell", shell.clone()),
             Kind::StopSignal(text) => {
                 let name = text.expand(scope)?;
-                if !shoal_proto::spec::signal::is_one(&name) {
+                if shoal_proto::spec::signal::parse(&name).is_none() {
                     let message = format!("{:?} is no signal, such as SIGINT", shortened(&name));
                     return Err(text.place().error(message));
                 }

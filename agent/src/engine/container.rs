@@ -19,7 +19,6 @@ pub(crate) mod payloads;
 mod remove;
 mod runtime_request;
 mod security;
-pub(crate) mod signal;
 mod start;
 mod stop;
 mod userns;

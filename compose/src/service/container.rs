@@ -78,7 +78,7 @@ fn hostname(text: &str) -> Result<String, String> {
 }
 
 fn stop_signal(text: &str) -> Result<String, String> {
-    match text.is_empty() || signal::is_one(text) {
+    match text.is_empty() || signal::parse(text).is_some() {
         true => Ok(text.to_owned()),
         false => Err(format!("{text:?} is no signal; want a name such as SIGTERM, or a number")),
     }

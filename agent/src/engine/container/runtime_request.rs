@@ -9,6 +9,7 @@ use oci_spec::runtime::{HookBuilder, Hooks, HooksBuilder, Mount as OciMount};
 use shoal_files::truncate::excerpt;
 use shoal_network::Network;
 use shoal_proto::net::resolver;
+use shoal_proto::spec::signal;
 use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::security::capability;
 use shoal_runtime::spec::{self, ContainerOptions};
@@ -115,7 +116,7 @@ pub(crate) fn check(
     let security = security::parse(&spec.security)?;
     shoal_runtime::check_seccomp(&security.seccomp).map_err(|error| error.to_string())?;
     capability::set(&spec.cap_add, &spec.cap_drop)?;
-    if !spec.stop_signal.is_empty() && super::signal::parse(&spec.stop_signal).is_none() {
+    if !spec.stop_signal.is_empty() && signal::parse(&spec.stop_signal).is_none() {
         return Err(format!("{:?} is no signal", spec.stop_signal));
     }
     log::config(spec, "", "", Path::new("/")).map(drop)?;

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use shoal_proto::api::time::std_duration;
+use shoal_proto::spec::signal;
 use shoal_proto::v1::{ContainerSpec, Hook};
 
+use super::hook;
 use super::start::blocking;
-use super::{hook, signal};
 use crate::engine::node::Node;
 
 /// As Docker's.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::api::time::std_duration;
+use shoal_proto::spec::signal;
 use shoal_proto::v1;
 use shoal_proto::v1::{
     ContainerRequest, ContainerResponse, ListContainersResponse, RestartCondition, Task,
@@ -23,7 +24,7 @@ use shoal_proto::v1::{
 use tokio_stream::StreamExt;
 
 use super::{OpError, OpStream};
-use crate::engine::container::{UNKNOWN_END, signal};
+use crate::engine::container::UNKNOWN_END;
 use crate::engine::node::Node;
 use crate::engine::standalone::{Single, SingleError, Singles, Target, port_warning};
 use crate::engine::{Caller, task};
