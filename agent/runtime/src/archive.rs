@@ -40,10 +40,10 @@ use crate::init::masked_paths::hide;
 use crate::init::mounts::{bind, mount_overlay, mount_root};
 use crate::init::nested_mounts::Nesting;
 use crate::init_config::{IdRange, Rootfs};
+use crate::launch::user_namespace;
 use crate::rootfs::path_resolver::View;
 use crate::rootfs::root_dir::NotMade;
 use crate::rootfs::upperdir_lock::{self, Mounted};
-use crate::shim::user_namespace;
 use crate::{shim, shim_protocol, sys};
 
 /// `argv[0]` of such a process.

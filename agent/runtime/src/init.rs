@@ -29,9 +29,11 @@ use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::init_config::Plan;
+use crate::launch::mount_lock;
+use crate::launch::namespace_fds::Joined;
+use crate::launch::settings::Settings;
+use crate::launch::user_namespace::UserNamespace;
 use crate::rootfs::root_dir::Root;
-use crate::shim::user_namespace::UserNamespace;
-use crate::shim::{Joined, Settings, mount_lock};
 use crate::sys::{self, Successor};
 use nested_mounts::Nesting;
 use process::{Crossing, ExecFailure, NOT_EXECUTABLE, Prepared};

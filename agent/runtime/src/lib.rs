@@ -6,6 +6,7 @@
 //! finds again what an agent before this one has started. After a failure at any step nothing of
 //! the container remains.
 
+mod launch;
 mod rootfs;
 pub mod security;
 use security::seccomp;

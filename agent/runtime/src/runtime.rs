@@ -74,7 +74,7 @@ impl Runtime {
         if apparmor::is_enabled() {
             thread::spawn(apparmor::is_default_loaded);
         }
-        if crate::shim::mount_lock::allows_none() {
+        if crate::launch::mount_lock::allows_none() {
             tracing::warn!(
                 "this host allows no user namespaces (user.max_user_namespaces), so containers' mounts are not \
                  locked: on older kernels two containers with a common volume can become the host's root"

@@ -8,12 +8,8 @@ mod client;
 mod exec;
 mod exec_status;
 mod lease_watchdog;
-pub(crate) mod mount_lock;
-mod namespace_fds;
 mod server;
-mod settings;
 mod stdio_relay;
-pub(crate) mod user_namespace;
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -29,14 +25,16 @@ use nix::unistd::pipe2;
 use shoal_files::atomic;
 
 use crate::exit::ExitStatus;
+use crate::launch::namespace_fds::Joined;
+use crate::launch::settings::{Settings, StreamSettings};
+use crate::launch::signals::wait_for_signals;
+use crate::launch::{mount_lock, user_namespace};
 use crate::log::sink::Sink;
 use crate::rootfs::upperdir_lock::{self, Mounted};
 use crate::sys::{self, End, Forked, Process, Successor};
 use crate::{init, shim_protocol};
 use lease_watchdog::Keeper;
-pub(crate) use namespace_fds::Joined;
 use server::Asking;
-pub(crate) use settings::{Settings, StreamSettings};
 use stdio_relay::{Relay, Streams, Token};
 
 /// `argv[0]` of a shim.
@@ -422,19 +420,6 @@ fn redirect_to_null() {
         let _ = nix::unistd::dup2_stdout(&null);
         let _ = nix::unistd::dup2_stderr(&null);
     }
-}
-
-/// The signals that came in, after waiting for the first.
-pub(crate) fn wait_for_signals(fd: &OwnedFd) -> Vec<i32> {
-    let mut fds = [PollFd::new(fd.as_fd(), PollFlags::POLLIN)];
-    let _ = poll(&mut fds, PollTimeout::NONE);
-    let mut signals = Vec::new();
-    let mut buffer = [0u8; 128];
-    while let Ok(128) = nix::unistd::read(fd, &mut buffer) {
-        let (number, _) = buffer.split_at(4);
-        signals.extend(number.try_into().map(i32::from_le_bytes));
-    }
-    signals
 }
 
 /// Nanoseconds since 1970.

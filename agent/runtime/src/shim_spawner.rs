@@ -11,8 +11,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::error::RuntimeError;
+use crate::launch::namespace_fds::Joined;
+use crate::launch::settings::Settings;
 use crate::sealed_binary::Binary;
-use crate::shim::{self, Joined, Settings};
+use crate::shim;
 use crate::shim_protocol;
 
 /// Set-up of one container takes milliseconds; a shim that has not answered by then is stuck.

@@ -30,8 +30,8 @@ use super::mount_options::Options;
 use super::nested_mounts::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_image};
 use super::{hooks, idmap, image_mount, propagation, shared_memory, shared_procfs};
 use crate::init_config::{IdRange, Plan, Rootfs};
+use crate::launch::namespace_fds::Joined;
 use crate::rootfs::root_dir::{Root, is_procfs};
-use crate::shim::Joined;
 use crate::spec::is_shared_memory;
 use crate::sys::{attach_mount, clone_mount, clone_opened, map_owners, restrict_mount};
 

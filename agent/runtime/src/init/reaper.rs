@@ -43,7 +43,7 @@ fn forward_and_reap(command: libc::pid_t) -> ! {
                 Err(_) => sys::exit_now(1),
             }
         }
-        for signal in crate::shim::wait_for_signals(&signals) {
+        for signal in crate::launch::signals::wait_for_signals(&signals) {
             if signal != libc::SIGCHLD {
                 // It may have ended just now: the number is its until it is reaped.
                 let _ = sys::send_signal(command, signal);

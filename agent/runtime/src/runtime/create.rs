@@ -13,13 +13,14 @@ use super::{Runtime, is_plain, parent_file};
 use crate::cgroup::{CgroupMode, Group};
 use crate::error::RuntimeError;
 use crate::init_config::Plan;
+use crate::launch::namespace_fds::Joined;
+use crate::launch::settings::{Settings, StreamSettings};
 use crate::request::{
     ContainerState, CreateRequest, Created, Namespace, NamespaceFile, Namespaces, Seccomp,
 };
 use crate::rootfs::upperdir_lock;
 use crate::security::apparmor;
 use crate::security::seccomp::{self, Program};
-use crate::shim::{Joined, Settings, StreamSettings};
 use crate::sys;
 
 /// For a container that is just starting, whose processes another is to be among.

@@ -27,7 +27,7 @@ const OWNED: [(CloneFlags, &str); 3] = [
 ];
 
 /// Those of `namespaces` (clone flags) that a user namespace can own here.
-pub(super) fn owned(namespaces: u64) -> u64 {
+pub(crate) fn owned(namespaces: u64) -> u64 {
     OWNED.iter().fold(0, |set, (flag, _)| set | (namespaces & flag.bits() as u64))
 }
 

@@ -42,7 +42,7 @@ impl Joined {
 
     /// # Errors
     /// Not all have come: a container would stay in the host's.
-    pub(super) fn receive(agent: &UnixStream) -> io::Result<Self> {
+    pub(crate) fn receive(agent: &UnixStream) -> io::Result<Self> {
         let mut joined = Self::default();
         loop {
             let (kind, namespace) = sys::receive_descriptor(agent)?;

@@ -36,7 +36,7 @@ pub(crate) fn lock(shim: &UnixStream) -> io::Result<()> {
 }
 
 /// For the shim. The copy is made by a child of its own: one of init's would count among the container's processes.
-pub(super) fn answer(mut to: &UnixStream, init: BorrowedFd<'_>) -> io::Result<()> {
+pub(crate) fn answer(mut to: &UnixStream, init: BorrowedFd<'_>) -> io::Result<()> {
     let (mut here, mut there) = UnixStream::pair()?;
     let child = match sys::fork()? {
         Forked::Child => {

@@ -58,7 +58,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// The v2 group of the container, open.
-    pub(super) fn open_cgroup(&self) -> Result<Option<fs::File>, String> {
+    pub(crate) fn open_cgroup(&self) -> Result<Option<fs::File>, String> {
         if self.cgroup.as_os_str().is_empty() {
             return Ok(None);
         }
@@ -68,13 +68,13 @@ impl Settings {
 
     /// What kills all in the container's v2 group, if there is one. To be opened before it is needed: on Linux 6.1 the
     /// container can keep that group's folder locked.
-    pub(super) fn open_kill(&self) -> Option<fs::File> {
+    pub(crate) fn open_kill(&self) -> Option<fs::File> {
         let group = Some(&*self.cgroup).filter(|path| *path != Path::new(""))?;
         fs::File::options().write(true).open(group.join("cgroup.kill")).ok()
     }
 
     /// Kills all in the container's groups; first by what [`Self::open_kill`] has given.
-    pub(super) fn kill_all(&self, kill: Option<&fs::File>) -> io::Result<()> {
+    pub(crate) fn kill_all(&self, kill: Option<&fs::File>) -> io::Result<()> {
         // What that does not do, the rest does.
         let _ = kill.map(|mut kill| kill.write_all(b"1"));
         let v2 = Some(&*self.cgroup).filter(|path| *path != Path::new(""));
@@ -85,7 +85,7 @@ impl Settings {
     /// The v2 group that a container's first process is in now, open. One that has made groups of its
     /// own in the container's has left that: with controllers enabled for others, a group takes no
     /// processes itself (cgroups(7), "no internal processes" rule).
-    pub(super) fn open_cgroup_of(&self, init: libc::pid_t) -> Result<Option<fs::File>, String> {
+    pub(crate) fn open_cgroup_of(&self, init: libc::pid_t) -> Result<Option<fs::File>, String> {
         let groups = fs::read_to_string(format!("/proc/{init}/cgroup")).unwrap_or_default();
         let own = groups.lines().find_map(|line| line.strip_prefix("0::")).map(Path::new);
         let below = own.and_then(|own| {
@@ -132,7 +132,7 @@ impl Settings {
         values.join(OsStr::new("\0")).into_vec()
     }
 
-    pub(super) fn decode(message: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(message: &[u8]) -> Option<Self> {
         let values = message.split(|byte| *byte == 0);
         Self::from_args(values.map(|value| OsStr::from_bytes(value).to_owned()))
     }
