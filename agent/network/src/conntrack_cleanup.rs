@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 pub(crate) use self::destinations::Places;
 use crate::kernel::conntrack::{Conntrack, Flow, Name, Which};
 use crate::model::firewall::Family;
-use crate::overlay::{MARK, MARK_MASK};
+use crate::model::marks::{MARK, MARK_MASK};
 
 /// Flows to more addresses than these are found by reading the whole table once.
 const MOST: usize = 8;

@@ -27,7 +27,7 @@ use crate::model::desired::Overlay as Desired;
 use crate::model::firewall::{Family, View};
 use crate::model::name;
 
-pub(crate) use crate::model::marks::{MARK, MARK_MASK, Marks, WRAPPED, zone};
+use crate::model::marks::Marks;
 use kernel::Part;
 use peer::{
     add_peer, add_route, add_second, forget_peer, forget_route, forget_rules, forget_way_back,

@@ -37,6 +37,7 @@ use tokio::sync::watch;
 
 use crate::error::NetworkError;
 use crate::kernel::port_owner::owner;
+use crate::model::DNS_PORT;
 use crate::model::desired::{Desired, OwnPort, PortMode, Protocol, PublishedPort};
 use config::{Config, Fronts, Role, encoded};
 pub use process::run_if_proxy;
@@ -240,7 +241,7 @@ impl Proxy {
                     None
                 }
             };
-            if port != Some(dns::PORT) {
+            if port != Some(DNS_PORT) {
                 self.moved.insert(gateway, port);
             }
         }

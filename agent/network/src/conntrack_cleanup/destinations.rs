@@ -9,8 +9,8 @@ use super::Look;
 use crate::kernel::conntrack::Flow;
 use crate::model::desired::{Desired, Network, Protocol};
 use crate::model::firewall::View;
+use crate::model::marks::{MARK, MARK_MASK};
 use crate::model::masquerade::EPHEMERAL;
-use crate::overlay::{MARK, MARK_MASK};
 
 /// Where flows can lead to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

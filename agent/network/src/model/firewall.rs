@@ -7,12 +7,12 @@ use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 
+use crate::model::DNS_PORT;
 use crate::model::desired::{
     Desired, Endpoint, Network, OwnPort, PortMode, Protocol, PublishedPort, Service,
 };
+use crate::model::marks::Marks;
 use crate::model::masquerade::SourcePorts;
-use crate::overlay::Marks;
-use crate::proxy::dns;
 
 /// A family of addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,7 +154,7 @@ impl Family {
             Self::V6 => network.subnet6?.into(),
         };
         let gateway = self.of(network, network.gateway)?;
-        let dns = host.dns.get(&gateway).copied().unwrap_or(Some(dns::PORT));
+        let dns = host.dns.get(&gateway).copied().unwrap_or(Some(DNS_PORT));
         let is_shared = network.id != Network::OWN;
         Some(Range { subnet, gateway, internal: network.internal, is_shared, dns })
     }

@@ -12,11 +12,12 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags};
 use rtnetlink::{Handle, IpVersion, NeighbourAddRequest, RouteMessageBuilder};
 
+use super::Way;
 use super::kernel::Part;
-use super::{MARK, MARK_MASK, Way};
 use crate::error::NetworkError;
 use crate::kernel::link;
 use crate::model::firewall::Family;
+use crate::model::marks::{MARK, MARK_MASK};
 use crate::model::name;
 
 /// Before the host's own rules for what has a mark, whatever they are.

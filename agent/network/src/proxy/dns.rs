@@ -39,9 +39,6 @@ use send_batch::{LateReplies, Replies};
 use worker_thread::Apart;
 use zone::Zones;
 
-/// The port on the gateway addresses; away from 53, which belongs to the host. Below 1024: a login that has the same number at
-/// any other address can send from the gateway's (`IP_PKTINFO`), and would answer in the node's name.
-pub(crate) const PORT: u16 = 453;
 /// A TCP client may be quiet, or leave its answers unread, for this long (RFC 7766, section 6.2.3: a few
 /// seconds).
 const TCP_IDLE: Duration = Duration::from_secs(10);

@@ -15,8 +15,8 @@ use rustix::net::sockopt::{
 };
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, listen, socket_with};
 
+use crate::model::DNS_PORT;
 use crate::model::desired::{OwnPort, Protocol};
-use crate::proxy::dns;
 
 /// Connections that wait to be accepted; the kernel's own limit is lower on most hosts (somaxconn).
 const BACKLOG: i32 = 4096;
@@ -201,7 +201,7 @@ impl Sockets {
         if let Some(port) = self.port_for_names(gateway) {
             return Ok(port);
         }
-        match self.open_for_names(gateway, dns::PORT) {
+        match self.open_for_names(gateway, DNS_PORT) {
             Err(error)
                 if matches!(
                     error.kind(),
@@ -209,7 +209,7 @@ impl Sockets {
                 ) =>
             {
                 // Rather one that no login can have.
-                let mut others = (dns::PORT + 1..).take(TRIES).chain([0; TRIES]);
+                let mut others = (DNS_PORT + 1..).take(TRIES).chain([0; TRIES]);
                 let free = others.find_map(|port| self.open_for_names(gateway, port).ok());
                 free.ok_or(error)
             }
@@ -288,20 +288,20 @@ mod tests {
             );
         }
         let [one, other] = [1, 2].map(|last| IpAddr::from([127, 9, 7, last]));
-        let datagrams = UdpSocket::bind((one, dns::PORT)).unwrap();
-        let connections = TcpListener::bind((other, dns::PORT)).unwrap();
+        let datagrams = UdpSocket::bind((one, DNS_PORT)).unwrap();
+        let connections = TcpListener::bind((other, DNS_PORT)).unwrap();
         let mut sockets = Sockets::default();
         for gateway in [one, other] {
             let port = sockets.listen_for_names(gateway).unwrap();
-            assert!(port != dns::PORT && port < 1024, "no login has it: {port}");
+            assert!(port != DNS_PORT && port < 1024, "no login has it: {port}");
             assert!(Place::for_names((gateway, port).into()).all(|place| sockets.has(&place)));
             TcpStream::connect((gateway, port)).unwrap();
         }
         // They stay where they are as long as they are open.
         drop((datagrams, connections));
-        assert_ne!(sockets.listen_for_names(one).unwrap(), dns::PORT);
+        assert_ne!(sockets.listen_for_names(one).unwrap(), DNS_PORT);
         sockets.retain(|_| false);
-        assert_eq!(sockets.listen_for_names(one).unwrap(), dns::PORT);
+        assert_eq!(sockets.listen_for_names(one).unwrap(), DNS_PORT);
     }
 
     #[test]

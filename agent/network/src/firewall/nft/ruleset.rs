@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::model::firewall::{Device, Family, Others, Range, View};
+use crate::model::marks;
 use crate::model::masquerade::{AGREED, SourcePorts};
 use crate::model::name::{Names, sender};
 use crate::overlay;
@@ -320,9 +321,9 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("OVERLAY_HEADER", &format!("{:#x}{:08x}", overlay::HEADER[0], overlay::HEADER[1]))
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
         .replace("SENT_BY_A_PROGRAM", SENT_BY_A_PROGRAM)
-        .replace("WRAPPED", &format!("{:#x}", overlay::WRAPPED))
-        .replace("MARKED", &format!("{:#x}", overlay::MARK))
-        .replace("MASK", &format!("{:#x}", overlay::MARK_MASK));
+        .replace("WRAPPED", &format!("{:#x}", marks::WRAPPED))
+        .replace("MARKED", &format!("{:#x}", marks::MARK))
+        .replace("MASK", &format!("{:#x}", marks::MARK_MASK));
     text.push_str(&chains);
     text.push_str("}\n");
     let frame = family.words(&text);
@@ -427,7 +428,7 @@ fn guard(names: &Names, view: &View, table: &str) -> String {
         .replace("OVERLAY_DEVICE", &names.overlay())
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
         .replace("SENT_BY_A_PROGRAM", SENT_BY_A_PROGRAM)
-        .replace("WRAPPED", &format!("{:#x}", overlay::WRAPPED))
+        .replace("WRAPPED", &format!("{:#x}", marks::WRAPPED))
 }
 
 /// Devices that forwarded nothing before containers needed it; returns the rules that keep it so.
@@ -454,7 +455,7 @@ fn nodes(text: &mut String, others: &Others, place: &str) -> Vec<String> {
     set(text, "set peers", "ipv4_addr", &peers);
     text.push_str(place);
     set(text, "map senders", "ether_addr : mark", &by_sender(|mark| format!("{mark:#x}")));
-    let zones = by_sender(|mark| overlay::zone(mark).to_string());
+    let zones = by_sender(|mark| marks::zone(mark).to_string());
     // A zone is of a type that has no name.
     set_of(text, "map zones", "typeof ether saddr : ct zone", &zones);
     others.homes.iter().map(|(address, node)| format!("{node} . {address}")).collect()

@@ -5,6 +5,7 @@ use crate::firewall::iptables::bytecode;
 use crate::firewall::iptables::chains::Table;
 use crate::model::desired::Protocol;
 use crate::model::firewall::{Device, Family, Others, Range};
+use crate::model::marks;
 use crate::model::masquerade::AGREED;
 use crate::model::name::sender;
 use crate::overlay;
@@ -214,8 +215,7 @@ impl Writer<'_> {
     /// The same of programs on this node.
     pub(super) fn forges_nothing(&mut self) {
         let wrapped = format!("-p udp -m udp --dport {}", overlay::PORT);
-        let forged =
-            format!("{SENT_BY_A_PROGRAM} -m mark ! --mark {:#x} -j DROP", overlay::WRAPPED);
+        let forged = format!("{SENT_BY_A_PROGRAM} -m mark ! --mark {:#x} -j DROP", marks::WRAPPED);
         self.add(Table::Raw, "OUTPUT", format!("! -o lo {wrapped} {forged}"));
     }
 

@@ -8,9 +8,9 @@ use crate::firewall::iptables::chains::Table;
 use crate::firewall::iptables::load_balance;
 use crate::model::desired::Protocol;
 use crate::model::firewall::{Family, Front, Others, Range};
+use crate::model::marks;
 use crate::model::masquerade::SourcePorts;
 use crate::model::name::sender;
-use crate::overlay;
 
 impl Writer<'_> {
     /// Connections from where this node has no way to by itself are marked with the one that they came by, and their
@@ -33,10 +33,10 @@ impl Writer<'_> {
             let sender = format!("-m mac --mac-source {mac}");
             let rule = format!("{sender} -j CONNMARK --set-mark {mark:#x}");
             self.add(Table::Mangle, "ARRIVING", rule);
-            let zone = format!("{sender} -j CT --zone-orig {}", overlay::zone(*mark));
+            let zone = format!("{sender} -j CT --zone-orig {}", marks::zone(*mark));
             self.add(Table::Raw, "APART", zone);
         }
-        let (mark, mask) = (overlay::MARK, overlay::MARK_MASK);
+        let (mark, mask) = (marks::MARK, marks::MARK_MASK);
         if !others.marks.is_empty() {
             // It would be answered to whatever host it names.
             let unknown = format!("-m connmark ! --mark {mark:#x}/{mask:#x} -j DROP");
@@ -55,7 +55,7 @@ impl Writer<'_> {
         }
         self.add(Table::Mangle, "POSTROUTING", format!("-o {device} -j MARK --set-mark 0x0"));
         let wrapped =
-            format!("-o {device} {SENT_BY_A_PROGRAM} -j MARK --set-mark {:#x}", overlay::WRAPPED);
+            format!("-o {device} {SENT_BY_A_PROGRAM} -j MARK --set-mark {:#x}", marks::WRAPPED);
         self.add(Table::Mangle, "POSTROUTING", wrapped);
     }
 

@@ -9,8 +9,8 @@ use super::super::save_parser::Listing;
 use super::*;
 use crate::model::desired::Protocol;
 use crate::model::firewall::{Balanced, Device, Front, Others};
+use crate::model::marks;
 use crate::model::masquerade::SourcePorts;
-use crate::overlay;
 
 fn chains() -> Chains {
     Chains::new(&Names::new(""))
@@ -134,7 +134,7 @@ fn others(home: IpAddr) -> Others {
         unheard: Default::default(),
         are_heard: true,
         own: node(11),
-        marks: vec![(node(12), overlay::MARK | 1), (node(13), overlay::MARK | 2)],
+        marks: vec![(node(12), marks::MARK | 1), (node(13), marks::MARK | 2)],
         homes: BTreeMap::from([(home, node(12))]),
     }
 }

@@ -7,7 +7,7 @@ use crate::model::desired::{
     PublishedPort, Service,
 };
 use crate::model::firewall::Host;
-use crate::overlay::Marks;
+use crate::model::marks::Marks;
 use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
 
