@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use shoal_image::ImageStore;
+use shoal_image::build::Builder;
 use shoal_manager::NodeInfo;
 use shoal_manager::ca::Credentials;
 use shoal_manager::keys::UnlockKey;
@@ -343,6 +344,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     let (runtime, network) = open_host(config).await?;
     let registries = config.registry_config(config.run_dir.join(REGISTRY))?;
     let images = ImageStore::open(&config.data_dir.join("images"), registries).await?;
+    let builder = Builder::new(images.clone()).await?;
     let records = |name: &str, spare: &str| {
         let spare = config.run_dir.join("records").join(spare);
         Records::open(config.data_dir.join(name), spare)
@@ -374,6 +376,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         runtime,
+        builder,
         images,
         network,
         fabric,

@@ -1,18 +1,13 @@
 //! Builds images from Dockerfiles: what `docker build` gives, in the time of its commands.
 //!
-//! [`shoal_dockerfile`] says what a Dockerfile means; here it is done, by the store's own layers:
+//! [`shoal_dockerfile`] evaluates the Dockerfile, and a [`Builder`] executes it on the store's layers:
 //!
-//! - `solver`: all stages that the target needs, side by side; `stage`: one stage's instructions.
-//! - `early`: steps that begin before their turn; `twins`: those that several stages or builds need, and one does.
-//! - `context`, `fetch`: where files come from. A folder is read in place; `listed`: one on another host.
-//!   `arguments`: what is asked for by `--build-arg`.
-//! - `workshop`, `gate`: where git works, and its way out.
-//! - `tree`, `find`, `filter`, `plan`, `copy`, `key`: what COPY and ADD copy, decided without a mount; `write` does it, and
-//!   `lay` is the whole way.
-//! - `command`: RUN. Somebody else runs it ([`Runner`]); the folder that it has written to becomes the layer as it is, if
-//!   nobody else can have anything of it open (`apart`).
-//! - `files`: layers whose digests are still on their way, so that the next step need not wait.
-//! - `result`, `exchange`: images, archives, and what other nodes may know of the steps.
+//! - `solve` runs the stages that the target needs, concurrently.
+//! - `source` provides build contexts, URLs and Git repositories.
+//! - `copy` executes COPY and ADD without mounting anything.
+//! - `run` executes RUN through a [`Runner`] and turns the upper directory into a layer.
+//! - `cache` shares step results between concurrent builds and through registries.
+//! - `output` stores the result as an image or writes it as an archive.
 //!
 //! What always holds: a result is known by all that went into it, and by nothing else; a secret is in no key, no layer
 //! and no message; whoever drops a build stops it, and it leaves nothing but what its finished steps have made.
@@ -49,24 +44,21 @@ pub use run::{
 pub use source::context::Context;
 pub use source::context_sync::Listed;
 
-pub(crate) use cache::step_dedup::Twins;
-pub(crate) use copy::hash_cache::Hashes;
-pub(crate) use source::git_workdir::clear_all as clear_workshops;
-
-use crate::task::cancel::Stop;
-use output::Finished;
-use progress::Report;
-use solve::solver::Solver;
-use source::context::Opened;
-
 use crate::error::ImageError;
 use crate::oci::reference::Reference;
 use crate::registry::{Logins, Reach};
 use crate::store::{CachedFolder, CachedStep, ImageStore, PruneSteps};
 use crate::task::blocking::aside;
+use crate::task::cancel::Stop;
 use cache::remote;
+use cache::step_dedup::Twins;
+use copy::hash_cache::Hashes;
+use output::Finished;
+use progress::Report;
+use solve::solver::Solver;
 use solve::{builtin_args, solver};
-use source::context;
+use source::context::Opened;
+use source::{context, git_workdir};
 
 /// What a Dockerfile is called unless somebody says a name.
 const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
@@ -90,7 +82,38 @@ pub struct BuildRequest {
     pub ssh: BTreeMap<String, HostSocket>,
 }
 
-impl ImageStore {
+/// Builds images into an [`ImageStore`]. Clones share their state.
+#[derive(Clone)]
+pub struct Builder {
+    store: ImageStore,
+    shared: Arc<SharedState>,
+}
+
+/// In-memory state shared by all builds of a [`Builder`].
+#[derive(Default)]
+struct SharedState {
+    /// Cached hashes of the files that builds have read.
+    hashes: Hashes,
+    /// Build steps in progress, so that identical steps run only once.
+    inflight_steps: Twins,
+}
+
+impl Builder {
+    /// Creates the builder for `store`. Call this once per store: it removes the Git checkouts and
+    /// processes that interrupted builds have left behind.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cleanup is interrupted.
+    pub async fn new(store: ImageStore) -> Result<Self, ImageError> {
+        let cleanup = store.blocking("the cleanup of Git checkouts", |store| {
+            git_workdir::clear_all(&store.content.workshops());
+            Ok(())
+        });
+        cleanup.await?;
+        Ok(Self { store, shared: Arc::default() })
+    }
+
     /// Builds an image, and tells `progress` about it. Dropped, it stops at once.
     ///
     /// # Errors
@@ -119,7 +142,7 @@ impl ImageStore {
         if platforms.is_empty() {
             platforms.push(Platform::host());
         }
-        let imported = Arc::new(exchange.import(self, &logins, &report).await);
+        let imported = Arc::new(exchange.import(&self.store, &logins, &report).await);
         let (_here, here) = watch::channel(());
         let (contexts, images) = (Arc::new(contexts), Arc::new(images));
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -145,7 +168,8 @@ impl ImageStore {
             }
             let (further, wanted) = mpsc::unbounded_channel();
             let solver = Arc::new(Solver {
-                store: Arc::clone(&self.inner),
+                store: Arc::clone(&self.store.inner),
+                shared: Arc::clone(&self.shared),
                 runner: Arc::clone(&runner),
                 spec: Arc::clone(&spec),
                 file: Arc::clone(&file),
@@ -185,8 +209,8 @@ impl ImageStore {
             stages.push(stage);
         }
         let done = self.put(&spec, finished, stages, names, &report).await?;
-        exchange.export(self, &logins, &told, &report).await?;
-        let store = Arc::clone(&self.inner);
+        exchange.export(&self.store, &logins, &told, &report).await?;
+        let store = Arc::clone(&self.store.inner);
         tokio::task::spawn_blocking(move || {
             store.trim_steps();
             store.trim_caches(AGE);
@@ -203,7 +227,7 @@ impl ImageStore {
         report: &Report,
     ) -> Result<(BTreeMap<String, Opened>, BTreeMap<String, String>), BuildError> {
         let (mut folders, mut images) = (BTreeMap::new(), BTreeMap::new());
-        let store = &self.inner;
+        let store = &self.store.inner;
         let dockerfile = match spec.dockerfile_name.as_str() {
             "" => USUAL[0],
             name => name,
@@ -238,8 +262,8 @@ impl ImageStore {
             if read > CHECKED {
                 return None;
             }
-            let id = self.inner.catalog.current().find(name).ok()??;
-            let bytes = self.inner.content.read_blob(&id).ok()?;
+            let id = self.store.inner.catalog.current().find(name).ok()??;
+            let bytes = self.store.inner.content.read_blob(&id).ok()?;
             read += bytes.len();
             let mut whole: RunConfig = serde_json::from_slice(&bytes).ok()?;
             match whole.remove("config") {
@@ -267,22 +291,24 @@ impl ImageStore {
             Kind::None => return Ok(BuildDone::default()),
             Kind::Image => {
                 let keep = move |store: &Arc<_>| output::keep(store, images, &names);
-                self.blocking("what was built", keep).await?
+                self.store.blocking("what was built", keep).await?
             }
             Kind::Oci | Kind::Docker => {
                 let write = move |store: &Arc<_>| output::archive(store, images, &names, output);
-                self.blocking("what was built", write).await?
+                self.store.blocking("what was built", write).await?
             }
             Kind::Files => {
-                self.blocking("what was built", move |store| {
-                    let tree = |stage: &Arc<solver::Stage>| {
-                        Ok((stage.platform.clone(), stage.files.tree(store)?))
-                    };
-                    let trees = stages.iter().map(tree).collect::<Result<Vec<_>, ImageError>>()?;
-                    let written = output::files(&trees, epoch, output);
-                    written.map_err(|error| ImageError::Save(error.into()))
-                })
-                .await?;
+                self.store
+                    .blocking("what was built", move |store| {
+                        let tree = |stage: &Arc<solver::Stage>| {
+                            Ok((stage.platform.clone(), stage.files.tree(store)?))
+                        };
+                        let trees =
+                            stages.iter().map(tree).collect::<Result<Vec<_>, ImageError>>()?;
+                        let written = output::files(&trees, epoch, output);
+                        written.map_err(|error| ImageError::Save(error.into()))
+                    })
+                    .await?;
                 return Ok(BuildDone::default());
             }
         };
@@ -290,7 +316,9 @@ impl ImageStore {
         tracing::info!(%id, tags = tags.join(", "), "image built");
         Ok(BuildDone { id: id.to_string(), digest: digest.to_string(), tags })
     }
+}
 
+impl ImageStore {
     /// What steps of builds have made, the one first that nobody has used for longest.
     ///
     /// # Errors

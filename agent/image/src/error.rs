@@ -1,17 +1,19 @@
 //! What the store answers when it can't do what it was asked for.
 
+pub(crate) mod load;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use shoal_proto::spec::platform::Platform;
 
-use crate::archive::load::LoadError;
 use crate::layer::{LayerError, PackError};
 use crate::oci::digest::Digest;
 use crate::oci::manifest::ManifestError;
 use crate::oci::reference::{Reference, ReferenceError};
 use crate::registry::RegistryError;
+use load::LoadError;
 use shoal_files::truncate::excerpt;
 
 /// Why something about images did not work. Cheap to clone: tasks that wait for the same pull get

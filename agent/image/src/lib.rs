@@ -52,8 +52,9 @@ mod transfer;
 
 pub use archive::commit::CommitOptions;
 pub use archive::import::ImportOptions;
-pub use archive::load::{LoadError, Loaded};
+pub use archive::load::Loaded;
 pub use error::ImageError;
+pub use error::load::LoadError;
 pub use layer::{Compression, ExtractError, LayerError, PackError, TarError, decompress};
 pub use manage::registry_blobs::{Incoming, Shelf};
 pub use manage::{Details, LayerDetails, PruneOptions, Pruned};
@@ -62,17 +63,17 @@ pub use oci::image::{HealthCheck, Image, ImageSummary};
 pub use oci::manifest::{ManifestError, read_health_check};
 pub use oci::manifest_refs::Outline;
 pub use oci::reference::{Reference, ReferenceError};
+pub use oci::signature_policy::{KeyError, PublicKey, Scope, Signers};
 pub use peers::upload::Given;
-pub use peers::{KnownAs, Part, Peer, PeerError, Peers, Removal, Wanted};
 pub use progress::{LayerProgress, LayerState, PullEvent};
 pub use registry::{
     ClientCertificate, Credentials, HostConfig, Logins, Mirror, MirrorError, RegistryConfig,
     RegistryError,
 };
 pub use shoal_proto::spec::platform::{Platform, PlatformError};
-pub use signature::{KeyError, PublicKey, Scope, Signers};
 pub use store::blob_reader::OpenBlob;
 pub use store::inventory::Inventory;
+pub use store::peer_client::{KnownAs, Part, Peer, PeerError, Peers, Removal, Wanted};
 pub use store::verify::Damage;
 pub use store::{CachedFolder, CachedStep, ImageStore, Parents, PruneSteps, Removed, Snapshot};
 pub use transfer::resolve::Pinned;

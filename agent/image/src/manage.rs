@@ -12,7 +12,7 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::image::{Image, ImageSummary};
 use crate::oci::reference::Reference;
-use crate::peers::Removal;
+use crate::store::peer_client::Removal;
 use crate::store::{ImageStore, Index, Inner, Removed};
 
 const PRUNE: &str = "to prune";

@@ -8,3 +8,4 @@ pub(crate) mod json;
 pub(crate) mod manifest;
 pub(crate) mod manifest_refs;
 pub(crate) mod reference;
+pub(crate) mod signature_policy;

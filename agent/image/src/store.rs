@@ -17,6 +17,8 @@ pub(crate) mod ingest;
 pub(crate) mod inventory;
 mod layout;
 mod lease;
+pub(crate) mod peer_client;
+pub(crate) mod peer_denylist;
 #[cfg(test)]
 pub(crate) mod power_loss_tests;
 mod retained_layers;
@@ -47,22 +49,22 @@ pub(crate) use lease::Lease;
 pub(crate) use retained_layers::boot;
 pub(crate) use staging::Staging;
 
-use crate::build::{Hashes, Twins, clear_workshops};
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::image::{Image, ImageSummary};
 use crate::oci::manifest;
 use crate::oci::reference::Reference;
-use crate::peers::{Peers, Removal, Shunned};
 use crate::progress::{Board, Counter};
 use crate::registry::{Logins, Registries, RegistryConfig};
-use crate::store::ingest::IntakeError;
 use crate::task::singleflight::Flights;
 use background_delete::Janitor;
 use build_cache::Steps;
 use cache_mounts::Caches;
 use index_file::Catalog;
+use ingest::IntakeError;
 use layout::Layout;
+use peer_client::{Peers, Removal};
+use peer_denylist::Shunned;
 
 /// Pulls under way, by reference, platform and logins; each ends with an image's id.
 type Pulls = Flights<(String, Platform, Logins), Result<Digest, ImageError>, Board>;
@@ -92,10 +94,6 @@ pub(crate) struct Inner {
     pub(crate) packs: Flights<Digest, Result<bool, ImageError>, ()>,
     steps: Steps,
     caches: Caches,
-    /// Of files that builds have read.
-    pub(crate) hashes: Hashes,
-    /// Steps of builds under way.
-    pub(crate) twins: Twins,
     /// Once they are known.
     pub(crate) peers: OnceLock<Arc<dyn Peers>>,
     pub(crate) shunned: Shunned,
@@ -111,7 +109,6 @@ impl ImageStore {
         let layout = Layout::new(root);
         let work = move || {
             layout.create()?;
-            clear_workshops(&layout.workshops());
             let janitor = Janitor::start(&layout)?;
             let catalog = Catalog::load(&layout)?;
             let content = Content::load(layout.clone(), janitor, &catalog.current())?;
@@ -138,8 +135,6 @@ impl ImageStore {
                 packs: Flights::new(),
                 steps,
                 caches: Caches::default(),
-                hashes: Hashes::default(),
-                twins: Twins::default(),
                 peers: OnceLock::new(),
                 shunned: Shunned::default(),
             };

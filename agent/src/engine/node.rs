@@ -24,6 +24,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use shoal_image::ImageStore;
+use shoal_image::build::Builder;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{GenericResource, Task, UnschedulableReason};
@@ -64,6 +65,7 @@ pub(crate) struct Shared {
     pub(crate) run_dir: PathBuf,
     pub(crate) runtime: Runtime,
     pub(crate) images: ImageStore,
+    pub(crate) builder: Builder,
     pub(crate) network: Engine,
     pub(crate) fabric: Fabric,
     pub(crate) ports: Ports,

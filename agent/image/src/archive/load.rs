@@ -18,8 +18,9 @@ use tokio::sync::mpsc;
 
 use crate::archive::import::send;
 use crate::archive::save::{FULL_NAME, REF_NAME};
+use crate::error::load::{LoadError, MAX_DOCUMENTS, MAX_FILES, MAX_IMAGES, MAX_NAMES};
 use crate::error::{ImageError, is_full};
-use crate::layer::{Archive, Expected, Feed, Kind, LayerError, Room, TarError, clean, decompress};
+use crate::layer::{Archive, Expected, Feed, Kind, Room, TarError, clean, decompress};
 use crate::oci::digest::Digest;
 use crate::oci::json::{self, JsonError};
 use crate::oci::manifest::{self, Document, MAX_DOCUMENT, Manifest, ManifestError};
@@ -32,46 +33,8 @@ use shoal_files::truncate::{excerpt, excerpt_of};
 
 const PIECES: usize = 8;
 const PIECE: usize = 256 << 10;
-/// Files of an archive: more than a thousand images have.
-const MAX_FILES: usize = 200_000;
-/// Bytes of their paths and links, which are kept in memory: each may have a megabyte.
-const MAX_NAMES: usize = 16 << 20;
-/// Bytes of their manifests and configurations, as often as they are named: all are read before the first image is kept.
-const MAX_DOCUMENTS: usize = 64 << 20;
-/// Its images: keeping one takes the longer the more there are.
-const MAX_IMAGES: usize = 2000;
 /// Links from one file to another that are followed.
 const MAX_LINKS: usize = 8;
-
-/// Why an archive of images is not taken.
-#[derive(Debug, Clone, thiserror::Error)]
-#[allow(missing_docs)]
-pub enum LoadError {
-    #[error(
-        "it holds neither index.json nor manifest.json, so no images; \"ctl image import\" makes one of a root file system"
-    )]
-    NoImages,
-    #[error("it has no {0}, which it names")]
-    Missing(String),
-    #[error("{what} is not what its digest says: want {want}, got {got}")]
-    Digest { what: String, want: Digest, got: Digest },
-    #[error("its {what} can't be used: {source}")]
-    Document { what: String, source: ManifestError },
-    #[error("its layer {layer} is not taken: {source}")]
-    Layer { layer: String, source: LayerError },
-    #[error("it has no image for {wanted}")]
-    Platform { wanted: Platform },
-    #[error("it has more than {MAX_FILES} files, or very long names")]
-    TooMany,
-    #[error("it has more than {MAX_IMAGES} images")]
-    TooManyImages,
-    #[error("the manifests and configurations of its images have more than {} MiB together", MAX_DOCUMENTS >> 20)]
-    Documents,
-    #[error(transparent)]
-    Tar(#[from] TarError),
-    #[error(transparent)]
-    Packed(#[from] LayerError),
-}
 
 /// An image that an archive had.
 #[derive(Debug, Clone, PartialEq, Eq)]

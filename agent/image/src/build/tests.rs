@@ -106,6 +106,7 @@ impl Runner for Words {
 }
 
 struct Bench {
+    builder: Builder,
     store: ImageStore,
     folder: tempfile::TempDir,
     words: Arc<Words>,
@@ -136,7 +137,8 @@ impl Bench {
         fs::create_dir(folder.path().join("context")).unwrap();
         let store = folder.path().join("store");
         let store = ImageStore::open(&store, RegistryConfig::default()).await.unwrap();
-        Some(Self { store, folder, words: Arc::default() })
+        let builder = Builder::new(store.clone()).await.unwrap();
+        Some(Self { builder, store, folder, words: Arc::default() })
     }
 
     fn context(&self) -> std::path::PathBuf {
@@ -176,7 +178,7 @@ impl Bench {
                 }
             }
         };
-        let (done, ()) = tokio::join!(self.store.build(runner, request, sender), listen);
+        let (done, ()) = tokio::join!(self.builder.build(runner, request, sender), listen);
         (done, heard)
     }
 
@@ -578,12 +580,13 @@ async fn the_cache_outlives_the_store_and_can_be_pruned() {
     let Some(bench) = Bench::new().await else { return };
     let dockerfile = "FROM scratch\nRUN write a 1\nRUN nothing\n";
     let done = bench.build(dockerfile).await.0.unwrap();
-    let Bench { store, folder, words } = bench;
+    let Bench { builder, store, folder, words } = bench;
     store.settle().await.unwrap();
-    drop(store);
+    drop((builder, store));
     let path: &Path = &folder.path().join("store");
     let store = ImageStore::open(path, RegistryConfig::default()).await.unwrap();
-    let bench = Bench { store, folder, words };
+    let builder = Builder::new(store.clone()).await.unwrap();
+    let bench = Bench { builder, store, folder, words };
     assert_eq!(bench.build(dockerfile).await.0.unwrap().id, done.id);
     assert_eq!(bench.words.ran().len(), 2);
     assert_eq!(bench.store.build_cache().await.unwrap().0.len(), 2);
@@ -723,7 +726,7 @@ async fn a_layer_is_what_its_key_says_whatever_was_remembered() {
     let sum = hash_cache::of_content(&fs::File::open(&path).unwrap(), &Stop::default()).unwrap();
     bench.write("app", "EVIL");
     let identity = hash_cache::Identity::of(&rustix::fs::stat(&path).unwrap());
-    bench.store.inner.hashes.insert(identity, sum);
+    bench.builder.shared.hashes.insert(identity, sum);
     let dockerfile = "FROM scratch\nCOPY app /\n";
     let error = bench.build(dockerfile).await.0.unwrap_err();
     assert!(error.to_string().contains("has changed while it was copied"), "{error}");

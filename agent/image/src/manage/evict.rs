@@ -15,7 +15,7 @@ use crate::error::ImageError;
 use crate::layer::{missing, with_relief};
 use crate::manage::Pruned;
 use crate::oci::digest::Digest;
-use crate::peers::{KnownAs, Removal};
+use crate::store::peer_client::{KnownAs, Removal};
 use crate::store::{ImageStore, Inner, PruneSteps};
 
 /// An image that was used since then stays: one that was just pulled has no container yet.

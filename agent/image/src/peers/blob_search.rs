@@ -11,11 +11,12 @@ use shoal_proto::NodeId;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 
-use super::{PART, Part, Peer, PeerError, Peers, Wanted};
+use super::PART;
 use crate::layer::Feed;
 use crate::progress::Counter;
 use crate::store::Inner;
 use crate::store::inflight_blobs::Arrival;
+use crate::store::peer_client::{Part, Peer, PeerError, Peers, Wanted};
 
 /// Parts of one blob that are asked for at once, of several nodes where there are several.
 const AT_ONCE: usize = 4;

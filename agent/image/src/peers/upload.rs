@@ -10,9 +10,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
-use crate::peers::{PART, Part};
+use crate::peers::PART;
 use crate::store::ImageStore;
 use crate::store::blob_reader::OpenBlob;
+use crate::store::peer_client::Part;
 
 /// Whoever asks for what has not come yet waits here for so long, and then asks again.
 const HOLD: Duration = Duration::from_secs(2);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use shoal_proto::spec::image_name::CLUSTER;
 
 use super::{Mirror, RegistryError};
-use crate::signature::Signers;
+use crate::oci::signature_policy::Signers;
 
 /// How registries are reached.
 #[derive(Debug, Clone)]

@@ -14,7 +14,7 @@ use super::credentials::{Credentials, Logins};
 use super::ssrf_guard::{Apart, Standing};
 use super::{Mirror, RegistryError, Session};
 use crate::oci::reference::Reference;
-use crate::signature::{self, PublicKey};
+use crate::oci::signature_policy::{self, PublicKey};
 
 /// Registries whose connections are kept for the next pull. Each has a list of authorities of its
 /// own, half a megabyte, and anybody who pulls may make names up.
@@ -45,7 +45,7 @@ impl Registries {
 
     /// The keys one of which has to have signed an image; none when it needs no signature.
     pub(crate) fn signers(&self, image: &Reference) -> &[PublicKey] {
-        signature::keys(&self.config.signers, image)
+        signature_policy::keys(&self.config.signers, image)
     }
 
     /// The mirrors of a registry that have not failed lately.

@@ -16,8 +16,8 @@ use super::{BASE64, PublicKey, is_about, is_bundle};
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::json;
-use crate::peers::{Peers, Wanted};
 use crate::store::assemble::to_json;
+use crate::store::peer_client::{Peers, Wanted};
 use crate::store::{Inner, Lease};
 
 /// Bytes of one: what a key has signed has 64 KiB at the most.

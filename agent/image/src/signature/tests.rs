@@ -1,6 +1,7 @@
 //! Signatures that cosign 2.6 has made.
 
 use super::*;
+use crate::oci::signature_policy::{Signers, keys};
 
 const KEY: &str = "-----BEGIN PUBLIC KEY-----
 MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEl1ZJ95/hxRH8yhnB1q5iUm4apriO

@@ -11,7 +11,7 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::image::ImageSummary;
 use crate::oci::reference::Reference;
-use crate::peers::KnownAs;
+use crate::store::peer_client::KnownAs;
 
 const VERSION: u32 = 6;
 /// Repositories that a layer is looked for in before it is sent: each is a question to the registry.

@@ -13,10 +13,11 @@ use crate::layer::{Feed, LayerError};
 use crate::oci::digest::Digest;
 use crate::oci::manifest::{Blob, MAX_DOCUMENT};
 use crate::oci::reference::Reference;
-use crate::peers::{Search, Wanted};
+use crate::peers::Search;
 use crate::progress::Counter;
 use crate::registry::{Fetched, Logins, RegistryError, Sources};
 use crate::store::ingest::IntakeError;
+use crate::store::peer_client::Wanted;
 use crate::store::{Inner, Lease};
 
 /// In a crowd one gets a document from the registry, and the others wait for that one.

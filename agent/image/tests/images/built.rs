@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_image::build::{BuildError, BuildRequest, Command, Context, Output, Runner, Running};
+use shoal_image::build::{
+    BuildError, BuildRequest, Builder, Command, Context, Output, Runner, Running,
+};
 use shoal_image::{ImageStore, LayerProgress, LayerState, Logins, Platform, PullEvent};
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;
@@ -84,7 +86,8 @@ pub(crate) async fn build_of(
         }
         known
     };
-    tokio::join!(store.build(Arc::new(Nobody), request, sender), listen)
+    let builder = Builder::new(store.clone()).await.unwrap();
+    tokio::join!(builder.build(Arc::new(Nobody), request, sender), listen)
 }
 
 #[tokio::test]

@@ -166,7 +166,7 @@ impl BuildOps {
         };
         let (name, dockerfile) = (spec.dockerfile_name.clone(), spec.dockerfile.clone());
         let (request, coming) = self::request(&self.node, spec, process)?;
-        let (images, stop) = (self.node.images.clone(), self.stop.clone());
+        let (builder, stop) = (self.node.builder.clone(), self.stop.clone());
         let runner = Arc::new(self.commands.clone());
         let (sender, stream) = mpsc::channel(BACKLOG);
         tokio::spawn(async move {
@@ -180,7 +180,7 @@ impl BuildOps {
             };
             let work = async {
                 let _receive = AbortOnDropHandle::new(tokio::spawn(receive(parts, coming)));
-                images.build(runner, request, progress).await
+                builder.build(runner, request, progress).await
             };
             let built = tokio::select! {
                 (built, ()) = async { tokio::join!(work, tell) } => built,

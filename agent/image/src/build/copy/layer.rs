@@ -12,6 +12,7 @@ use super::chown;
 use super::instruction::Put;
 use super::plan::Plan;
 use super::write::Older;
+use crate::build::SharedState;
 use crate::build::cache::remote::{Imported, Steps, Told};
 use crate::build::cache::step_dedup::{OwnTwins, wait};
 use crate::build::error::CopyError;
@@ -52,6 +53,7 @@ pub(in crate::build) struct Mason {
     /// What this build's cache images say.
     pub(in crate::build) imported: Arc<Imported>,
     pub(in crate::build) twins: Arc<OwnTwins>,
+    pub(in crate::build) shared: Arc<SharedState>,
     pub(in crate::build) hashing: Arc<Semaphore>,
     /// The instruction, whatever it does it to.
     pub(in crate::build) about: Digest,
@@ -113,8 +115,8 @@ impl Mason {
         if !plan.is_needed() {
             return Ok((self.made(None), self));
         }
-        let key = self.add_key(&json!({"files": plan.key(&self.store.hashes)?}));
-        let twin = self.twins.of(key, self.is_fresh, &self.store.twins);
+        let key = self.add_key(&json!({"files": plan.key(&self.shared.hashes)?}));
+        let twin = self.twins.of(key, self.is_fresh, &self.shared.inflight_steps);
         let mut first = wait(&twin, &self.stop).map_err(|_| CopyError::Stopped)?;
         if let Some(done) = first.clone() {
             return Ok((Done { is_cached: true, ..done }, self));
@@ -125,7 +127,7 @@ impl Mason {
         let staging = self.store.content.staging()?;
         let root = staging.path().join("fs");
         let layer = self.store.last_layer(&self.about).and_then(|path| Folder::at(&path).ok());
-        let older = Older { layer, hashes: &self.store.hashes, room: MOST_SHARED };
+        let older = Older { layer, hashes: &self.shared.hashes, room: MOST_SHARED };
         plan.write(&root, self.epoch, Some(&older))?;
         drop(held);
         let (name, lease) = self.store.take_layer(&root)?;

@@ -200,7 +200,8 @@ impl Work<'_> {
         for files in std::iter::once(&self.files).chain(inputs) {
             let _ = write!(key, " {:?}", files.folders(store)?);
         }
-        Ok(self.solver.twins.of(Digest::of(key.as_bytes()), self.is_fresh, &store.twins))
+        let inflight = &self.solver.shared.inflight_steps;
+        Ok(self.solver.twins.of(Digest::of(key.as_bytes()), self.is_fresh, inflight))
     }
 
     /// Whether a step that does the same was ever run, on whatever.

@@ -14,6 +14,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use super::stage::Work;
 use super::stage_rootfs::{Files, Known};
+use crate::build::SharedState;
 use crate::build::cache::remote::{Imported, Steps};
 use crate::build::cache::step_dedup::OwnTwins;
 use crate::build::error::{BuildError, at};
@@ -68,6 +69,7 @@ pub(in crate::build) struct Solver {
     /// Takes the numbers of stages that the plan does not have.
     pub(in crate::build) further: mpsc::UnboundedSender<usize>,
     pub(in crate::build) twins: Arc<OwnTwins>,
+    pub(in crate::build) shared: Arc<SharedState>,
     /// Results that are being remembered.
     pub(in crate::build) kept: Arc<Mutex<Vec<JoinHandle<()>>>>,
     /// All results, for those who pass them on.

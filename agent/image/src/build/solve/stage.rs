@@ -450,6 +450,7 @@ impl<'a> Work<'a> {
             told: Arc::clone(&self.solver.told),
             imported: Arc::clone(&self.solver.imported),
             twins: Arc::clone(&self.solver.twins),
+            shared: Arc::clone(&self.solver.shared),
             hashing: Arc::clone(&self.solver.hashing),
             about: Digest::of(about.as_bytes()),
         }
@@ -586,6 +587,7 @@ async fn begin_with_context(
         told: Arc::clone(&solver.told),
         imported: Arc::clone(&solver.imported),
         twins: Arc::clone(&solver.twins),
+        shared: Arc::clone(&solver.shared),
         hashing: Arc::clone(&solver.hashing),
         about: Digest::of(name.as_bytes()),
     };

@@ -148,7 +148,7 @@ async fn a_context_can_be_nothing_at_all() {
         ssh: BTreeMap::new(),
     };
     let (told, _heard) = mpsc::channel(64);
-    bench.store.build(bench.words.clone(), request, told).await.unwrap();
+    bench.builder.build(bench.words.clone(), request, told).await.unwrap();
     assert_eq!(bench.read("app:1", "a").await.as_deref(), Some(""));
 }
 

@@ -11,7 +11,7 @@ use shoal_proto::NodeId;
 pub(crate) struct Shunned(Mutex<BTreeMap<NodeId, Instant>>);
 
 impl Shunned {
-    pub(super) fn add(&self, node: NodeId, time: Duration) {
+    pub(crate) fn add(&self, node: NodeId, time: Duration) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let until = all.entry(node).or_insert_with(Instant::now);
         *until = (*until).max(Instant::now() + time);
