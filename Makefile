@@ -32,13 +32,13 @@ test:
 	@scripts/test.sh
 
 field:
-	@SHOAL_FIELD=1 scripts/test.sh field::
+	@SHOAL_FIELD=1 scripts/test.sh real_world_compose::
 
 dockerfiles:
 	@scripts/dockerfiles.sh
 
 kills:
-	@SHOAL_KILLS=300 scripts/test.sh killing:: builds::an_agent_that_is_killed
+	@SHOAL_KILLS=300 scripts/test.sh crash_recovery:: builds::an_agent_that_is_killed
 
 escapes:
 	@scripts/escapes.sh

@@ -35,7 +35,7 @@ set +a
 runtime() {
     mount -t tmpfs tmpfs /tmp
     # This kernel's tmpfs has no ID-mapped mounts (Linux 6.3), and strace and perl are not here: the host runs these.
-    /tests/containers --skip user_namespace --skip every_failing_step --skip keys:: "$@" || stop "the runtime's tests failed"
+    /tests/containers --skip user_namespace --skip every_failing_step --skip keyrings:: "$@" || stop "the runtime's tests failed"
     umount /tmp
 }
 
@@ -76,7 +76,7 @@ isolation() {
 }
 
 volumes() {
-    /tests/agents --ignored --test-threads 1 shares:: "$@" || stop "the tests of volumes on servers failed"
+    /tests/agents --ignored --test-threads 1 network_volumes:: "$@" || stop "the tests of volumes on servers failed"
 }
 
 # WORD…: of the cases' names.
@@ -93,7 +93,7 @@ set -- $(cat /tests/wanted)
 if [ $# = 0 ]; then
     # What is another with cgroup v2, or with AppArmor, which the host may lack. The rest has been tried on the host.
     runtime a_container_is_alone a_lease privileges apparmor:: limits_hold exec_runs_inside a_new_agent a_killed_shim \
-        a_failed_create paused groups:: a_shim_that_hangs an_exec_holds_nothing what_can_be_opened no_device_opens covers_outlive \
+        a_failed_create paused cgroups:: a_shim_that_hangs an_exec_holds_nothing what_can_be_opened no_device_opens covers_outlive \
         what_tells_of_the_host
     # An older kernel than the host's has to take the program in eBPF, and to mean the same by it.
     /tests/network no_checksum_is_put || stop "the network's test failed"

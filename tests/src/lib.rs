@@ -4,33 +4,33 @@
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // tests
 
 mod agent;
+pub mod bench_stats;
 pub mod builder;
 mod busybox;
 mod cdi;
 pub mod cgroup;
 pub mod client;
+pub mod connectivity;
 mod disk;
-pub mod history;
 mod host;
+mod host_mount;
+pub mod linearizability;
 mod managers;
-pub mod measure;
-pub mod mesh;
-mod mounted;
+pub mod register_client;
 mod registry;
-mod relay;
 pub mod sim;
+mod socket_relay;
 mod wait;
-pub mod writer;
 
 pub use agent::{Agent, Output, firewall};
 pub use busybox::busybox_root;
 pub use cdi::CdiFile;
 pub use disk::Disk;
 pub use host::{Host, Switch};
+pub use host_mount::Mounted;
 pub use managers::{Listed, Managers};
-pub use mounted::Mounted;
 pub use registry::Registry;
-pub use relay::Relay;
+pub use socket_relay::Relay;
 pub use wait::{patience, until};
 
 use std::path::PathBuf;

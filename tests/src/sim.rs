@@ -3,22 +3,22 @@
 //! nothing. Everything that happens follows from a seed, so that a failure can be had again.
 //!
 //! Messages are delayed, lost, doubled and overtake each other; hosts are cut off, crash in the
-//! middle of a write and come back; clocks are off and jump. After each step [`check`] looks whether
+//! middle of a write and come back; clocks are off and jump. After each step [`invariants`] looks whether
 //! what must always hold does, and when everything has healed, whether all comes to rest.
 
 mod agent;
-mod check;
+mod agent_catalog;
 mod client;
-pub mod comeback;
-mod known;
+mod invariants;
 mod leader;
-mod lies;
+mod malicious_nodes;
 mod manager;
 mod network;
+mod raft_thread;
 pub mod scale;
 mod sessions;
-mod shared;
-mod thread;
+mod shared_resources;
+pub mod stale_disk;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -26,8 +26,8 @@ use std::num::NonZeroU64;
 use std::time::{Duration, Instant, SystemTime};
 
 use agent::Agent;
-use check::Checks;
 use client::Client;
+use invariants::Checks;
 use manager::Manager;
 use network::Network;
 use sessions::Meter;
@@ -502,8 +502,8 @@ impl Sim {
     /// All managers know the same, all that was acknowledged is there, and what runs is what is
     /// wanted.
     fn is_at_rest(&self) -> bool {
-        let Some(store) = check::common_store(&self.managers) else { return false };
-        if check::unrest(&store, &self.agents).is_some() {
+        let Some(store) = invariants::common_store(&self.managers) else { return false };
+        if invariants::unrest(&store, &self.agents).is_some() {
             return false;
         }
         self.client.check_acknowledged(&store);
@@ -514,9 +514,9 @@ impl Sim {
         let managers = self.managers.values().map(Manager::describe);
         let agents = self.agents.values().map(Agent::describe);
         let all: Vec<String> = managers.chain(agents).collect();
-        let why = match check::common_store(&self.managers) {
+        let why = match invariants::common_store(&self.managers) {
             None => "the managers don't agree".to_owned(),
-            Some(store) => check::unrest(&store, &self.agents).unwrap_or_default(),
+            Some(store) => invariants::unrest(&store, &self.agents).unwrap_or_default(),
         };
         format!("{why}\n{}", all.join("\n"))
     }

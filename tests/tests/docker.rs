@@ -9,14 +9,14 @@
 //! asked again, but for what depends on cgroups.
 
 mod engine;
-mod kept;
+mod recorded_output;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use engine::{Answer, Docker, Engine};
-use kept::Kept;
+use recorded_output::Kept;
 use shoal_tests::{Agent, skip, turn};
 
 /// A name, and the commands.

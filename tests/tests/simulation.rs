@@ -18,7 +18,7 @@ fn number(name: &str, default: u64) -> u64 {
 
 #[test]
 fn a_manager_that_comes_back_costs_no_leader_its_part() {
-    shoal_tests::sim::comeback::run();
+    shoal_tests::sim::stale_disk::run();
 }
 
 #[test]

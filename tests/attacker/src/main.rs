@@ -3,10 +3,10 @@
 
 #![allow(clippy::print_stdout)] // the suite reads it
 
-mod deaf;
-mod hunt;
-mod swap;
-mod wrap;
+mod path_race;
+mod process_hijack;
+mod unkillable;
+mod vxlan_spoof;
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -28,16 +28,16 @@ fn main() -> ExitCode {
             reach(files);
             Ok(())
         }
-        ["swap", a, b, times] => swap::swap(a, b, number(times)),
-        ["replace", folder, target, times] => swap::replace(folder, target, number(times)),
-        ["descriptors", flag] => hunt::descriptors(flag),
+        ["swap", a, b, times] => path_race::swap(a, b, number(times)),
+        ["replace", folder, target, times] => path_race::replace(folder, target, number(times)),
+        ["descriptors", flag] => process_hijack::descriptors(flag),
         ["close", file] => close(file),
-        ["deaf"] => deaf::become_deaf(),
-        ["hang"] => deaf::hang_shim(),
-        ["hold"] => deaf::hold(),
-        ["writable"] => hunt::program(),
-        ["datagram", victim] => wrap::plain(victim),
-        ["wrapped", node, victim] => wrap::wrapped(node, victim),
+        ["deaf"] => unkillable::become_deaf(),
+        ["hang"] => unkillable::hang_shim(),
+        ["hold"] => unkillable::hold(),
+        ["writable"] => process_hijack::program(),
+        ["datagram", victim] => vxlan_spoof::plain(victim),
+        ["wrapped", node, victim] => vxlan_spoof::wrapped(node, victim),
         _ => Err(std::io::Error::other(USAGE)),
     };
     match done {

@@ -6,13 +6,13 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // a bench
 
-mod crowd;
+mod concurrent_pulls;
 mod rollout;
 mod swarm;
 
 use std::time::{Duration, Instant};
 
-use shoal_tests::measure::{Report, wait};
+use shoal_tests::bench_stats::{Report, wait};
 use shoal_tests::{Agent, Managers, sim};
 use swarm::Swarm;
 
@@ -32,7 +32,7 @@ fn main() {
         beside_docker(runs);
     }
     if wants("pulls") {
-        crowd::measure();
+        concurrent_pulls::measure();
     }
     if wants("scale") {
         println!();

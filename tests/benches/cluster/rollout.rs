@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use shoal_tests::Agent;
-use shoal_tests::measure::{Report, seconds, wait};
+use shoal_tests::bench_stats::{Report, seconds, wait};
 
 use crate::swarm::Swarm;
 use crate::{PEER_RUNS, Shoal};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use shoal_tests::measure::wait;
+use shoal_tests::bench_stats::wait;
 use shoal_tests::{Host, Switch, hello_tar};
 
 use crate::{TASKS, Times};

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use shoal_tests::measure::{Report, seconds};
+use shoal_tests::bench_stats::{Report, seconds};
 
 use crate::docker::Docker;
 use crate::podman::Podman;

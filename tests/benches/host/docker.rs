@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use shoal_tests::{Host, hello_tar};
 
-use shoal_tests::measure::{self, wait};
+use shoal_tests::bench_stats::{self, wait};
 
 /// The one that belongs to the daemon: another on the path may not have its builder.
 const CLIENT: &str = "/usr/bin/docker";
@@ -205,19 +205,19 @@ impl Docker {
 
     pub(crate) fn rss_megabytes(&self) -> f64 {
         let folder = self.path("");
-        let daemon = measure::processes(&["dockerd", &folder]);
-        let containerd = measure::processes(&["containerd\0--config", &folder]);
-        measure::rss_megabytes(&[daemon, containerd].concat())
+        let daemon = bench_stats::processes(&["dockerd", &folder]);
+        let containerd = bench_stats::processes(&["containerd\0--config", &folder]);
+        bench_stats::rss_megabytes(&[daemon, containerd].concat())
     }
 
     pub(crate) fn shim_private_kilobytes(&self) -> f64 {
         let folder = self.path("exec");
-        measure::private_kilobytes(&measure::processes(&["containerd-shim", &folder]))
+        bench_stats::private_kilobytes(&bench_stats::processes(&["containerd-shim", &folder]))
     }
 
     pub(crate) fn shim_pss_kilobytes(&self) -> f64 {
         let folder = self.path("exec");
-        measure::proportional_kilobytes(&measure::processes(&["containerd-shim", &folder]))
+        bench_stats::proportional_kilobytes(&bench_stats::processes(&["containerd-shim", &folder]))
     }
 }
 

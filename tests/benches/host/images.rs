@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use shoal_tests::measure::{self, Report};
+use shoal_tests::bench_stats::{self, Report};
 use shoal_tests::{Host, Registry};
 
 use crate::docker::Docker;
@@ -60,7 +60,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
 /// Seconds that something takes by itself, without writing what was done before to the disk.
 fn seconds(work: impl FnOnce()) -> f64 {
     assert!(Command::new("sync").status().unwrap().success());
-    measure::seconds(work)
+    bench_stats::seconds(work)
 }
 
 /// Leaves the image there.

@@ -13,7 +13,7 @@ mod shoal;
 
 use docker::Docker;
 use shoal::Shoal;
-use shoal_tests::measure::{Report, seconds};
+use shoal_tests::bench_stats::{Report, seconds};
 
 /// Of each figure; `SHOAL_BENCH_RUNS` changes it.
 const RUNS: usize = 5;

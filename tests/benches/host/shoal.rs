@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use shoal_tests::{Agent, Host, measure};
+use shoal_tests::{Agent, Host, bench_stats};
 
 pub(crate) struct Shoal {
     agent: Agent,
@@ -88,8 +88,9 @@ impl Shoal {
             let starts: Vec<_> = names
                 .iter()
                 .map(|name| {
-                    scope
-                        .spawn(move || measure::seconds(|| drop(self.agent.must(&["start", name]))))
+                    scope.spawn(move || {
+                        bench_stats::seconds(|| drop(self.agent.must(&["start", name])))
+                    })
                 })
                 .collect();
             starts.into_iter().map(|start| start.join().unwrap()).collect()
@@ -106,19 +107,22 @@ impl Shoal {
     }
 
     pub(crate) fn rss_megabytes(&self) -> f64 {
-        measure::rss_megabytes(&measure::processes(&["release/agent", &self.folder()]))
+        bench_stats::rss_megabytes(&bench_stats::processes(&["release/agent", &self.folder()]))
     }
 
     /// The memory that the agent takes for some work, beyond what it had before.
     pub(crate) fn growth_megabytes(&self, work: impl FnOnce()) -> f64 {
-        measure::growth_megabytes(self.agent.pid(), work)
+        bench_stats::growth_megabytes(self.agent.pid(), work)
     }
 
     pub(crate) fn shim_private_kilobytes(&self) -> f64 {
-        measure::private_kilobytes(&measure::processes(&["shoal-shim", &self.folder()]))
+        bench_stats::private_kilobytes(&bench_stats::processes(&["shoal-shim", &self.folder()]))
     }
 
     pub(crate) fn shim_pss_kilobytes(&self) -> f64 {
-        measure::proportional_kilobytes(&measure::processes(&["shoal-shim", &self.folder()]))
+        bench_stats::proportional_kilobytes(&bench_stats::processes(&[
+            "shoal-shim",
+            &self.folder(),
+        ]))
     }
 }

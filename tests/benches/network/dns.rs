@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use shoal_tests::measure::percentile;
+use shoal_tests::bench_stats::percentile;
 
 use crate::namespace::Namespace;
 

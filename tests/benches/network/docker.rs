@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use shoal_tests::measure::wait;
+use shoal_tests::bench_stats::wait;
 use shoal_tests::{Host, Switch, hello_tar};
 
 use crate::namespace::{Namespace, Pair, Place};

@@ -6,29 +6,29 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // a bench
 
-mod balance;
-mod bare;
+mod agent_restart;
 mod dns;
+mod dns_throughput;
 mod docker;
+mod endpoint_propagation;
 mod http;
-mod names;
+mod kernel_baseline;
 mod namespace;
-mod published;
-mod restart;
+mod published_ports;
 mod shoal;
-mod stream;
+mod tcp_stream;
 mod traffic;
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use balance::Tasks;
-use bare::Bare;
 use docker::Docker;
+use endpoint_propagation::Tasks;
+use kernel_baseline::Bare;
 use nix::sched::{CloneFlags, unshare};
 use shoal::Shoal;
-use shoal_tests::measure::Report;
+use shoal_tests::bench_stats::Report;
 
 /// Of each figure; `SHOAL_BENCH_RUNS` changes it.
 const RUNS: usize = 5;
@@ -52,21 +52,21 @@ fn main() {
         traffic::measure(&mut report, &shoal, &bare, docker.as_ref());
     }
     if wants("published") {
-        published::measure(&mut report, &shoal, docker.as_ref());
+        published_ports::measure(&mut report, &shoal, docker.as_ref());
     }
     // Its daemons are not to be in the way of what they are no peer of.
     drop(docker);
     if wants("names") {
-        names::measure(&mut report, &shoal, &bare, scratch.path(), upstream);
+        dns_throughput::measure(&mut report, &shoal, &bare, scratch.path(), upstream);
     }
     if wants("balance") || wants("restart") {
         let mut tasks = Tasks::start(&shoal);
         if wants("balance") {
-            balance::measure(&mut report, &mut tasks);
+            endpoint_propagation::measure(&mut report, &mut tasks);
         }
     }
     if wants("restart") {
-        restart::measure(&mut report, &mut shoal);
+        agent_restart::measure(&mut report, &mut shoal);
     }
     report.print();
 }

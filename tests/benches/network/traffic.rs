@@ -1,12 +1,12 @@
 //! What containers carry to each other, on one host and across two.
 
-use shoal_tests::measure::Report;
+use shoal_tests::bench_stats::Report;
 
-use crate::bare::Bare;
 use crate::docker::Docker;
+use crate::kernel_baseline::Bare;
 use crate::namespace::Pair;
 use crate::shoal::Shoal;
-use crate::stream;
+use crate::tcp_stream;
 
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, bare: &Bare, docker: Option<&Docker>) {
     let tracked = Bare::tracked();
@@ -27,8 +27,8 @@ struct Figures {
 
 impl Figures {
     fn take(&mut self, pair: &Pair) {
-        self.throughput.push(stream::throughput(pair));
-        let (median, slow) = stream::round_trip(pair);
+        self.throughput.push(tcp_stream::throughput(pair));
+        let (median, slow) = tcp_stream::round_trip(pair);
         self.median.push(median);
         self.slow.push(slow);
     }

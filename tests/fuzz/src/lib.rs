@@ -13,11 +13,11 @@
 
 #![allow(clippy::print_stderr, clippy::panic)]
 
-mod alone;
 pub mod archives;
-mod calls;
-mod message;
 mod mutate;
+mod random_message;
+mod rpc_calls;
+mod subprocess;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -25,10 +25,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-pub use alone::{Test, alone, limited};
-pub use calls::{BETWEEN_NODES, Caller, FOR_PEOPLE, probe, storm};
-pub use message::{Call, Schema, Words};
 pub use mutate::Random;
+pub use random_message::{Call, Schema, Words};
+pub use rpc_calls::{BETWEEN_NODES, Caller, FOR_PEOPLE, probe, storm};
+pub use subprocess::{Test, alone, limited};
 
 /// Inputs that have shown something new and are built upon; further ones replace them.
 const MOST: usize = 2000;
@@ -58,7 +58,7 @@ pub struct Target {
 ///
 /// When an input breaks it.
 pub fn fuzz(target: &Target, mut reader: impl FnMut(&[u8]) -> String) {
-    let kept = alone::scratch().join(target.test.name);
+    let kept = subprocess::scratch().join(target.test.name);
     fs::create_dir_all(&kept).expect("the build's folder can be written to");
     let current = kept.join("current");
     let passed = alone(target.test, || run(target, &kept, &current, &mut reader));

@@ -12,8 +12,8 @@ use shoal_proto::v1::{
     agent_message,
 };
 
-use super::known::Known;
-use super::{HostId, Session, Time, World, lies, node_id};
+use super::agent_catalog::Known;
+use super::{HostId, Session, Time, World, malicious_nodes, node_id};
 
 const HEARTBEAT: Time = Duration::from_secs(1);
 /// As agents have it.
@@ -210,7 +210,7 @@ impl Agent {
             unschedulable_reason: None,
         };
         if self.may_fail && world.rng.chance(10) {
-            lies::hello(&mut world.rng, &mut hello);
+            malicious_nodes::hello(&mut world.rng, &mut hello);
         }
         world.send_up(id, up(agent_message::Message::Hello(hello)));
         self.unsent = self.tasks.iter().map(|(id, one)| (id.clone(), one.state)).collect();
@@ -276,7 +276,7 @@ impl Agent {
 
     fn assign(&mut self, world: &mut World, task: Task) {
         let next_at = world.now + world.rng.millis(10, 800);
-        lies::remember(&mut world.known_tasks, &task.id, &mut world.rng);
+        malicious_nodes::remember(&mut world.known_tasks, &task.id, &mut world.rng);
         match self.tasks.get_mut(&task.id) {
             Some(running) => running.task = task,
             None => {
@@ -330,15 +330,15 @@ impl Agent {
             return;
         }
         let updates = std::mem::take(&mut self.unsent).into_iter().map(|(task_id, state)| {
-            let since = world.rng.chance(20).then(|| lies::any_time(&mut world.rng));
+            let since = world.rng.chance(20).then(|| malicious_nodes::any_time(&mut world.rng));
             let status = TaskStatus { state: state.into(), since, ..TaskStatus::default() };
             TaskStatusUpdate { task_id, status: Some(status) }
         });
         let mut updates: Vec<_> = updates.collect();
         if self.may_fail && world.rng.chance(10) {
             let is_own = |task: &str| self.tasks.contains_key(task);
-            updates.push(lies::status(&mut world.rng, &world.known_tasks, is_own));
-            let inventory = lies::inventory(&mut world.rng);
+            updates.push(malicious_nodes::status(&mut world.rng, &world.known_tasks, is_own));
+            let inventory = malicious_nodes::inventory(&mut world.rng);
             world.send_up(session, up(agent_message::Message::Inventory(inventory)));
         }
         let update = StatusUpdate { updates };

@@ -20,7 +20,7 @@ use shoal_proto::v1::{
 };
 
 use super::manager::{Manager, joined};
-use super::{HostId, Rng, World, node_id, shared};
+use super::{HostId, Rng, World, node_id, shared_resources};
 
 #[derive(Default)]
 pub(super) struct Client {
@@ -95,7 +95,7 @@ impl Client {
         let any = |choice: &mut Rng| names[choice.below(names.len() as u64) as usize].clone();
         match choice.below(36) {
             30..=35 => {
-                shared::change(store, context, choice, &mut changes)?;
+                shared_resources::change(store, context, choice, &mut changes)?;
                 Some((Deed::Other, changes.into_vec()))
             }
             20 | 21 => {
@@ -190,7 +190,7 @@ impl Client {
     ) -> Option<(Deed, Vec<Change>)> {
         let mut changes = Changes::default();
         let mut spec = spec(&stack, choice);
-        shared::use_some(store, &mut spec, choice);
+        shared_resources::use_some(store, &mut spec, choice);
         deploy::deploy_stack(store, spec, true, context, &mut changes).ok()?;
         Some((Deed::Deploy { stack }, changes.into_vec()))
     }

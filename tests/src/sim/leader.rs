@@ -20,11 +20,11 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::{Hello, NodeState};
 use tokio::sync::{broadcast, oneshot};
 
-use super::check::Checks;
 use super::client::Client;
+use super::invariants::Checks;
 use super::manager::founding;
+use super::raft_thread::MemberThread;
 use super::sessions::Feed;
-use super::thread::MemberThread;
 use super::{HostId, World};
 
 pub(super) type Answer<T> = oneshot::Receiver<Result<T, ProposeError>>;

@@ -20,10 +20,10 @@ use shoal_proto::v1::{
 };
 use tempfile::TempDir;
 
-use super::check::Checks;
 use super::client::Client;
+use super::invariants::Checks;
 use super::leader::{Held, Purpose, Running};
-use super::thread::MemberThread;
+use super::raft_thread::MemberThread;
 use super::{Event, HostId, Rng, World, node_id};
 
 pub(super) struct Manager {

@@ -9,7 +9,7 @@ use serde_json::json;
 use shoal_tests::{binary, for_containers};
 use tar::{Builder, EntryType, Header};
 
-use crate::lab::{Lab, UP};
+use crate::fixture::{Lab, UP};
 
 /// Kind, name, and what a link points at.
 type Entry<'a> = (EntryType, &'a str, &'a str);

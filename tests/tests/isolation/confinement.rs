@@ -5,19 +5,26 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::lab::Lab;
+use crate::fixture::Lab;
 
-#[path = "../../../agent/runtime/tests/containers/calls.rs"]
-mod calls;
+#[path = "../../../agent/runtime/tests/containers/syscall_probes.rs"]
+mod syscall_probes;
 
 #[test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "the programs are of x86")]
 fn system_calls_of_both_widths_are_filtered() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
-    let image = lab.image("calls", json!({}), calls::write);
-    calls::check(&lab.agent.must(&["run", "--rm", &image, "sh", "-c", calls::ALL]));
+    let image = lab.image("calls", json!({}), syscall_probes::write);
+    syscall_probes::check(&lab.agent.must(&[
+        "run",
+        "--rm",
+        &image,
+        "sh",
+        "-c",
+        syscall_probes::ALL,
+    ]));
     lab.agent.must(&["run", "-d", "--name", "box", &image, "sleep", "1000"]);
-    calls::check(&lab.agent.must(&["exec", "box", "sh", "-c", calls::ALL]));
+    syscall_probes::check(&lab.agent.must(&["exec", "box", "sh", "-c", syscall_probes::ALL]));
 }
 
 /// Each as far as the host has it.

@@ -10,7 +10,7 @@ use std::process::Command;
 use serde_json::json;
 use shoal_tests::until;
 
-use crate::lab::Lab;
+use crate::fixture::Lab;
 
 /// User and group of a login, which a container's process has as well.
 const LOGIN: u32 = 4242;

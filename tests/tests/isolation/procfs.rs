@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::lab::Lab;
+use crate::fixture::Lab;
 
 /// Says what of any procfs in sight can be written or read that should not be. Opens and writes nothing,
 /// and does without /dev/null, which may be anything.

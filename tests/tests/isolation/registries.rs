@@ -9,7 +9,7 @@ use std::thread;
 use nix::sched::{CloneFlags, setns};
 use serde_json::json;
 
-use crate::lab::Lab;
+use crate::fixture::Lab;
 
 /// Serves a port of the node's loopback until the test's program ends. `answer` makes a status and one header of a request's
 /// head; the heads are passed on.

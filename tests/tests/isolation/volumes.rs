@@ -10,8 +10,8 @@ use std::process::Command;
 use serde_json::json;
 use shoal_tests::for_containers;
 
-use crate::lab::Lab;
-use crate::logins::NOBODY;
+use crate::fixture::Lab;
+use crate::local_users::NOBODY;
 
 /// Folders of an image's that are copied into a volume: each is one chance.
 const FOLDERS: usize = 1000;

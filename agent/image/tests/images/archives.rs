@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 use serde_json::json;
 use shoal_image::{Digest, ImageError, LoadError, Loaded, PruneOptions};
 
-use crate::build::{Built, INDEX, MANIFEST, Packed, gzip, image, image_for, index, layer, tar};
-use crate::server::Server;
+use crate::image_fixtures::{
+    Built, INDEX, MANIFEST, Packed, gzip, image, image_for, index, layer, tar,
+};
+use crate::mock_registry::Server;
 use crate::{Store, no_root, read, reference};
 
 /// Bytes that can be looked at while they are written.

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use shoal_image::{ImageError, ImageStore, ImportOptions, Parents, RegistryConfig, Snapshot};
 
-use crate::build::{Packed, image, layer, tar};
-use crate::server::Server;
+use crate::image_fixtures::{Packed, image, layer, tar};
+use crate::mock_registry::Server;
 use crate::{Store, names, no_root, read, reference};
 
 /// An overlay mounted as a container's root is.

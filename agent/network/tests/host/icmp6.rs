@@ -6,7 +6,7 @@ use std::path::Path;
 use rustix::net::{AddressFamily, Protocol, SocketType, ipproto};
 use shoal_network::{AttachRequest, Desired, InterfaceSettings, Network};
 
-use crate::lab::{self, FIREWALLS, idle, neighbour, network, reaches};
+use crate::fixture::{self, FIREWALLS, idle, neighbour, network, reaches};
 
 const OWN: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 const NODE: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
@@ -18,7 +18,7 @@ const MARK: &[u8] = b"the container's.";
 
 fn raw(host: &Path, protocol: Protocol) -> UdpSocket {
     let open = move || rustix::net::socket(AddressFamily::INET6, SocketType::RAW, Some(protocol));
-    lab::on(host, open).unwrap().into()
+    fixture::on(host, open).unwrap().into()
 }
 
 /// Behind an Authentication Header (RFC 4302): "port unreachable", of a datagram from outside to the node.
@@ -35,15 +35,16 @@ fn hidden_error(from: Ipv6Addr, ports: [u16; 2]) -> Vec<u8> {
 
 pub(crate) fn none_leaves_for_a_link_or_about_anothers_flow() {
     let outside = neighbour("up0", "192.0.2");
-    lab::run("ip", &["address", "add", &format!("{NODE}/64"), "dev", "up0", "nodad"]);
+    fixture::run("ip", &["address", "add", &format!("{NODE}/64"), "dev", "up0", "nodad"]);
     let address = format!("{OUTSIDE}/64");
-    lab::run_in(&outside, "ip", &["address", "add", &address, "dev", "up0", "nodad"]);
+    fixture::run_in(&outside, "ip", &["address", "add", &address, "dev", "up0", "nodad"]);
     let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
-        lab::block_on(async {
-            let engine = lab::engine(kind, dir.path()).await;
-            let desired = Desired { networks: vec![dual.clone()], ..crate::guarded::desired() };
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            let desired =
+                Desired { networks: vec![dual.clone()], ..crate::host_protection::desired() };
             engine.apply(&desired).await.unwrap();
             let (container, settings) = (idle(), InterfaceSettings::default());
             let request =
@@ -51,9 +52,9 @@ pub(crate) fn none_leaves_for_a_link_or_about_anothers_flow() {
             engine.attach("one", &container, &[request]).await.unwrap();
             assert!(reaches(&container, &OUTSIDE.to_string()), "{kind}");
             let host = UdpSocket::bind((NODE, 7777)).unwrap();
-            let client = lab::on(&outside, || UdpSocket::bind((OUTSIDE, 0)).unwrap());
+            let client = fixture::on(&outside, || UdpSocket::bind((OUTSIDE, 0)).unwrap());
             client.send_to(&[], (NODE, 7777)).unwrap();
-            let port = lab::receive(&host).unwrap().1.port();
+            let port = fixture::receive(&host).unwrap().1.port();
 
             let [hidden, plain] = [ipproto::AH, ipproto::ICMPV6].map(|one| raw(&outside, one));
             let error = hidden_error(dual.second(OWN).unwrap(), [port, 7777]);
@@ -62,7 +63,7 @@ pub(crate) fn none_leaves_for_a_link_or_about_anothers_flow() {
             for first in OF_A_LINK.into_iter().chain([ECHO]) {
                 own.send_to(&[&[first][..], &[0; 7], MARK].concat(), (OUTSIDE, 0)).unwrap();
             }
-            let mut messages = std::iter::repeat_with(|| lab::receive(&plain).unwrap().0);
+            let mut messages = std::iter::repeat_with(|| fixture::receive(&plain).unwrap().0);
             assert_eq!(messages.find(|one| one.ends_with(MARK)).unwrap()[0], ECHO, "{kind}");
             hidden.set_nonblocking(true).unwrap();
             assert!(hidden.recv(&mut [0]).is_err(), "{kind}: the error has left");

@@ -3,17 +3,17 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
-mod attached;
-mod balancing;
-mod crowded;
-mod flooded;
-mod forged;
-mod guarded;
+mod attach;
+mod conntrack_exhaustion;
+mod dns_flood;
+mod fixture;
+mod host_protection;
 mod icmp6;
-mod lab;
-mod published;
-mod shadowed;
-mod untracked;
+mod load_balancing;
+mod port_shadowing;
+mod published_ports;
+mod spoofed_frames;
+mod untracked_packets;
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -21,151 +21,169 @@ use std::process::{Command, Stdio};
 use nix::sched::{CloneFlags, unshare};
 
 const TESTS: [(&str, fn()); 43] = [
-    ("attached::the_first_packet_is_not_lost", attached::the_first_packet_is_not_lost),
+    ("attach::the_first_packet_is_not_lost", attach::the_first_packet_is_not_lost),
     (
-        "balancing::services_lead_to_their_endpoints_alike",
-        balancing::services_lead_to_their_endpoints_alike,
+        "load_balancing::services_lead_to_their_endpoints_alike",
+        load_balancing::services_lead_to_their_endpoints_alike,
     ),
     (
-        "crowded::who_has_most_connections_gets_no_new_ones_while_others_do",
-        crowded::who_has_most_connections_gets_no_new_ones_while_others_do,
+        "conntrack_exhaustion::who_has_most_connections_gets_no_new_ones_while_others_do",
+        conntrack_exhaustion::who_has_most_connections_gets_no_new_ones_while_others_do,
     ),
     (
-        "flooded::who_asks_without_end_keeps_nobody_waiting",
-        flooded::who_asks_without_end_keeps_nobody_waiting,
+        "dns_flood::who_asks_without_end_keeps_nobody_waiting",
+        dns_flood::who_asks_without_end_keeps_nobody_waiting,
     ),
     (
-        "forged::nothing_under_another_address_gets_to_the_hosts_protocols",
-        forged::nothing_under_another_address_gets_to_the_hosts_protocols,
+        "spoofed_frames::nothing_under_another_address_gets_to_the_hosts_protocols",
+        spoofed_frames::nothing_under_another_address_gets_to_the_hosts_protocols,
     ),
     (
-        "guarded::other_nodes_let_in_no_more_than_is_meant",
-        guarded::other_nodes_let_in_no_more_than_is_meant,
-    ),
-    ("guarded::no_node_chooses_whom_it_answers", guarded::no_node_chooses_whom_it_answers),
-    ("shadowed::no_answer_begins_a_connection", shadowed::no_answer_begins_a_connection),
-    (
-        "shadowed::datagrams_follow_a_port_that_is_another_services",
-        shadowed::datagrams_follow_a_port_that_is_another_services,
+        "host_protection::other_nodes_let_in_no_more_than_is_meant",
+        host_protection::other_nodes_let_in_no_more_than_is_meant,
     ),
     (
-        "shadowed::no_flow_of_a_published_port_outlives_either_end",
-        shadowed::no_flow_of_a_published_port_outlives_either_end,
+        "host_protection::no_node_chooses_whom_it_answers",
+        host_protection::no_node_chooses_whom_it_answers,
     ),
     (
-        "untracked::no_container_goes_on_with_a_connection_that_it_has_not_begun",
-        untracked::no_container_goes_on_with_a_connection_that_it_has_not_begun,
+        "port_shadowing::no_answer_begins_a_connection",
+        port_shadowing::no_answer_begins_a_connection,
     ),
     (
-        "untracked::no_invalid_packet_comes_to_a_published_port_of_the_nodes",
-        untracked::no_invalid_packet_comes_to_a_published_port_of_the_nodes,
+        "port_shadowing::datagrams_follow_a_port_that_is_another_services",
+        port_shadowing::datagrams_follow_a_port_that_is_another_services,
     ),
     (
-        "forged::no_checksum_is_put_where_a_container_says",
-        forged::no_checksum_is_put_where_a_container_says,
+        "port_shadowing::no_flow_of_a_published_port_outlives_either_end",
+        port_shadowing::no_flow_of_a_published_port_outlives_either_end,
     ),
     (
-        "attached::none_comes_before_its_networks_rules",
-        attached::none_comes_before_its_networks_rules,
-    ),
-    ("forged::nor_in_ipv6_that_has_no_socket", forged::nor_in_ipv6_that_has_no_socket),
-    (
-        "forged::a_link_carries_nothing_before_it_is_filtered",
-        forged::a_link_carries_nothing_before_it_is_filtered,
+        "untracked_packets::no_container_goes_on_with_a_connection_that_it_has_not_begun",
+        untracked_packets::no_container_goes_on_with_a_connection_that_it_has_not_begun,
     ),
     (
-        "guarded::no_address_of_the_nodes_own_network_goes_to_another",
-        guarded::no_address_of_the_nodes_own_network_goes_to_another,
+        "untracked_packets::no_invalid_packet_comes_to_a_published_port_of_the_nodes",
+        untracked_packets::no_invalid_packet_comes_to_a_published_port_of_the_nodes,
     ),
     (
-        "shadowed::no_container_has_others_send_small_pieces_to_its_node",
-        shadowed::no_container_has_others_send_small_pieces_to_its_node,
+        "spoofed_frames::no_checksum_is_put_where_a_container_says",
+        spoofed_frames::no_checksum_is_put_where_a_container_says,
+    ),
+    ("attach::none_comes_before_its_networks_rules", attach::none_comes_before_its_networks_rules),
+    (
+        "spoofed_frames::nor_in_ipv6_that_has_no_socket",
+        spoofed_frames::nor_in_ipv6_that_has_no_socket,
     ),
     (
-        "guarded::flows_from_other_nodes_end_with_their_own_containers",
-        guarded::flows_from_other_nodes_end_with_their_own_containers,
-    ),
-    ("guarded::no_neighbour_sends_as_a_container", guarded::no_neighbour_sends_as_a_container),
-    (
-        "guarded::strangers_get_no_further_than_before",
-        guarded::strangers_get_no_further_than_before,
+        "spoofed_frames::a_link_carries_nothing_before_it_is_filtered",
+        spoofed_frames::a_link_carries_nothing_before_it_is_filtered,
     ),
     (
-        "guarded::what_somebody_takes_away_is_made_anew",
-        guarded::what_somebody_takes_away_is_made_anew,
+        "host_protection::no_address_of_the_nodes_own_network_goes_to_another",
+        host_protection::no_address_of_the_nodes_own_network_goes_to_another,
     ),
     (
-        "guarded::who_has_the_overlays_port_reads_nothing",
-        guarded::who_has_the_overlays_port_reads_nothing,
+        "port_shadowing::no_container_has_others_send_small_pieces_to_its_node",
+        port_shadowing::no_container_has_others_send_small_pieces_to_its_node,
     ),
     (
-        "guarded::nobody_stays_on_a_network_that_has_gone",
-        guarded::nobody_stays_on_a_network_that_has_gone,
+        "host_protection::flows_from_other_nodes_end_with_their_own_containers",
+        host_protection::flows_from_other_nodes_end_with_their_own_containers,
+    ),
+    (
+        "host_protection::no_neighbour_sends_as_a_container",
+        host_protection::no_neighbour_sends_as_a_container,
+    ),
+    (
+        "host_protection::strangers_get_no_further_than_before",
+        host_protection::strangers_get_no_further_than_before,
+    ),
+    (
+        "host_protection::what_somebody_takes_away_is_made_anew",
+        host_protection::what_somebody_takes_away_is_made_anew,
+    ),
+    (
+        "host_protection::who_has_the_overlays_port_reads_nothing",
+        host_protection::who_has_the_overlays_port_reads_nothing,
+    ),
+    (
+        "host_protection::nobody_stays_on_a_network_that_has_gone",
+        host_protection::nobody_stays_on_a_network_that_has_gone,
     ),
     (
         "icmp6::none_leaves_for_a_link_or_about_anothers_flow",
         icmp6::none_leaves_for_a_link_or_about_anothers_flow,
     ),
     (
-        "guarded::no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to",
-        guarded::no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to,
+        "host_protection::no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to",
+        host_protection::no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to,
     ),
     (
-        "guarded::a_silent_node_reaches_no_other_service_at_an_endpoints_address",
-        guarded::a_silent_node_reaches_no_other_service_at_an_endpoints_address,
+        "host_protection::a_silent_node_reaches_no_other_service_at_an_endpoints_address",
+        host_protection::a_silent_node_reaches_no_other_service_at_an_endpoints_address,
     ),
     (
-        "guarded::flows_end_with_a_container_that_the_next_engine_is_not_told_of",
-        guarded::flows_end_with_a_container_that_the_next_engine_is_not_told_of,
+        "host_protection::flows_end_with_a_container_that_the_next_engine_is_not_told_of",
+        host_protection::flows_end_with_a_container_that_the_next_engine_is_not_told_of,
     ),
     (
-        "guarded::no_flow_is_left_of_what_a_container_sends_at_its_end",
-        guarded::no_flow_is_left_of_what_a_container_sends_at_its_end,
+        "host_protection::no_flow_is_left_of_what_a_container_sends_at_its_end",
+        host_protection::no_flow_is_left_of_what_a_container_sends_at_its_end,
     ),
     (
-        "shadowed::no_program_of_the_nodes_is_moved_to_a_published_port",
-        shadowed::no_program_of_the_nodes_is_moved_to_a_published_port,
+        "port_shadowing::no_program_of_the_nodes_is_moved_to_a_published_port",
+        port_shadowing::no_program_of_the_nodes_is_moved_to_a_published_port,
     ),
     (
-        "shadowed::flows_of_a_program_that_meet_stay_among_the_high_ports",
-        shadowed::flows_of_a_program_that_meet_stay_among_the_high_ports,
+        "port_shadowing::flows_of_a_program_that_meet_stay_among_the_high_ports",
+        port_shadowing::flows_of_a_program_that_meet_stay_among_the_high_ports,
     ),
-    ("guarded::a_host_is_as_it_was", guarded::a_host_is_as_it_was),
+    ("host_protection::a_host_is_as_it_was", host_protection::a_host_is_as_it_was),
     (
-        "published::a_program_keeps_its_port_as_long_as_it_runs",
-        published::a_program_keeps_its_port_as_long_as_it_runs,
-    ),
-    ("published::a_port_that_moves_is_open_at_once", published::a_port_that_moves_is_open_at_once),
-    (
-        "published::a_port_that_leads_nowhere_refuses_at_once",
-        published::a_port_that_leads_nowhere_refuses_at_once,
+        "published_ports::a_program_keeps_its_port_as_long_as_it_runs",
+        published_ports::a_program_keeps_its_port_as_long_as_it_runs,
     ),
     (
-        "published::the_nodes_connections_end_with_their_container",
-        published::the_nodes_connections_end_with_their_container,
-    ),
-    ("published::connections_end_with_their_port", published::connections_end_with_their_port),
-    (
-        "published::what_is_open_goes_on_when_its_port_leads_nowhere",
-        published::what_is_open_goes_on_when_its_port_leads_nowhere,
+        "published_ports::a_port_that_moves_is_open_at_once",
+        published_ports::a_port_that_moves_is_open_at_once,
     ),
     (
-        "shadowed::no_container_leaves_by_a_port_that_another_serves_at",
-        shadowed::no_container_leaves_by_a_port_that_another_serves_at,
+        "published_ports::a_port_that_leads_nowhere_refuses_at_once",
+        published_ports::a_port_that_leads_nowhere_refuses_at_once,
     ),
     (
-        "shadowed::nothing_wrapped_leaves_for_any_port",
-        shadowed::nothing_wrapped_leaves_for_any_port,
+        "published_ports::the_nodes_connections_end_with_their_container",
+        published_ports::the_nodes_connections_end_with_their_container,
     ),
     (
-        "shadowed::a_container_tells_of_errors_of_its_own_alone",
-        shadowed::a_container_tells_of_errors_of_its_own_alone,
+        "published_ports::connections_end_with_their_port",
+        published_ports::connections_end_with_their_port,
     ),
     (
-        "shadowed::nothing_is_answered_to_the_next_with_an_address",
-        shadowed::nothing_is_answered_to_the_next_with_an_address,
+        "published_ports::what_is_open_goes_on_when_its_port_leads_nowhere",
+        published_ports::what_is_open_goes_on_when_its_port_leads_nowhere,
     ),
-    ("shadowed::no_container_sends_from_no_address", shadowed::no_container_sends_from_no_address),
+    (
+        "port_shadowing::no_container_leaves_by_a_port_that_another_serves_at",
+        port_shadowing::no_container_leaves_by_a_port_that_another_serves_at,
+    ),
+    (
+        "port_shadowing::nothing_wrapped_leaves_for_any_port",
+        port_shadowing::nothing_wrapped_leaves_for_any_port,
+    ),
+    (
+        "port_shadowing::a_container_tells_of_errors_of_its_own_alone",
+        port_shadowing::a_container_tells_of_errors_of_its_own_alone,
+    ),
+    (
+        "port_shadowing::nothing_is_answered_to_the_next_with_an_address",
+        port_shadowing::nothing_is_answered_to_the_next_with_an_address,
+    ),
+    (
+        "port_shadowing::no_container_sends_from_no_address",
+        port_shadowing::no_container_sends_from_no_address,
+    ),
 ];
 
 /// Why they can't run here.
@@ -205,7 +223,7 @@ fn main() {
     if let [(_, test)] = wanted[..] {
         // Before there are threads: all of them are to be in it, but for those with one of their own.
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
-        lab::run("ip", &["link", "set", "lo", "up"]);
+        fixture::run("ip", &["link", "set", "lo", "up"]);
         return test();
     }
     // Each on a host of its own.

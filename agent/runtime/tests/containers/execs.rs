@@ -13,7 +13,7 @@ use shoal_runtime::{
 };
 
 use super::fixture::{Fixture, shims_in, until};
-use super::paths::exec;
+use super::path_escapes::exec;
 use super::read_all;
 
 /// A shell line in the container "box", attached to.

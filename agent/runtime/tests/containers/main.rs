@@ -4,18 +4,18 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // it is all test
 
 mod apparmor;
-mod busy;
-mod calls;
+mod busy_host;
+mod cgroups;
 mod execs;
-mod failures;
 mod fixture;
-mod groups;
-mod keys;
-mod layers;
-mod paths;
+mod keyrings;
+mod path_escapes;
 mod seccomp;
+mod setup_failures;
 mod signals;
+mod syscall_probes;
 mod user_namespace;
+mod writable_layer;
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,7 +33,7 @@ use shoal_runtime::{
 
 fn main() -> ExitCode {
     shoal_runtime::run_if_shim();
-    if let Some(code) = failures::run_if_asked() {
+    if let Some(code) = setup_failures::run_if_asked() {
         return code;
     }
     // As cargo's own: parts of the names that are run, and after --skip of those that are not.
@@ -140,39 +140,42 @@ const TESTS: &[(&str, Test)] = &[
     ),
     ("execs::an_exec_waits_for_its_client", execs::an_exec_waits_for_its_client),
     (
-        "groups::a_container_may_have_groups_of_its_own",
-        groups::a_container_may_have_groups_of_its_own,
+        "cgroups::a_container_may_have_groups_of_its_own",
+        cgroups::a_container_may_have_groups_of_its_own,
     ),
     (
-        "groups::one_without_controllers_keeps_devices_apart",
-        groups::one_without_controllers_keeps_devices_apart,
+        "cgroups::one_without_controllers_keeps_devices_apart",
+        cgroups::one_without_controllers_keeps_devices_apart,
     ),
     (
-        "groups::memory_may_be_swapped_out_as_in_docker",
-        groups::memory_may_be_swapped_out_as_in_docker,
+        "cgroups::memory_may_be_swapped_out_as_in_docker",
+        cgroups::memory_may_be_swapped_out_as_in_docker,
     ),
     (
-        "busy::a_request_may_come_slowly_and_holds_nobody_up",
-        busy::a_request_may_come_slowly_and_holds_nobody_up,
-    ),
-    ("busy::a_connection_that_is_cut_is_no_end", busy::a_connection_that_is_cut_is_no_end),
-    (
-        "busy::a_kill_that_the_removal_overtakes_has_worked",
-        busy::a_kill_that_the_removal_overtakes_has_worked,
+        "busy_host::a_request_may_come_slowly_and_holds_nobody_up",
+        busy_host::a_request_may_come_slowly_and_holds_nobody_up,
     ),
     (
-        "busy::a_shim_that_hangs_is_no_hindrance_to_an_end",
-        busy::a_shim_that_hangs_is_no_hindrance_to_an_end,
+        "busy_host::a_connection_that_is_cut_is_no_end",
+        busy_host::a_connection_that_is_cut_is_no_end,
     ),
     (
-        "layers::what_is_being_started_is_copied_by_its_own_view",
-        layers::what_is_being_started_is_copied_by_its_own_view,
+        "busy_host::a_kill_that_the_removal_overtakes_has_worked",
+        busy_host::a_kill_that_the_removal_overtakes_has_worked,
     ),
     (
-        "layers::a_start_waits_for_copies_but_not_for_ever",
-        layers::a_start_waits_for_copies_but_not_for_ever,
+        "busy_host::a_shim_that_hangs_is_no_hindrance_to_an_end",
+        busy_host::a_shim_that_hangs_is_no_hindrance_to_an_end,
     ),
-    ("keys::each_container_has_its_own", keys::each_container_has_its_own),
+    (
+        "writable_layer::what_is_being_started_is_copied_by_its_own_view",
+        writable_layer::what_is_being_started_is_copied_by_its_own_view,
+    ),
+    (
+        "writable_layer::a_start_waits_for_copies_but_not_for_ever",
+        writable_layer::a_start_waits_for_copies_but_not_for_ever,
+    ),
+    ("keyrings::each_container_has_its_own", keyrings::each_container_has_its_own),
     ("signals::those_without_a_name_end_as_others", signals::those_without_a_name_end_as_others),
     (
         "signals::those_without_a_name_reach_the_command",
@@ -189,40 +192,58 @@ const TESTS: &[(&str, Test)] = &[
         "user_namespace::a_terminal_comes_whatever_others_have_sent",
         user_namespace::a_terminal_comes_whatever_others_have_sent,
     ),
-    ("groups::what_the_host_has_once_is_shared_out", groups::what_the_host_has_once_is_shared_out),
+    (
+        "cgroups::what_the_host_has_once_is_shared_out",
+        cgroups::what_the_host_has_once_is_shared_out,
+    ),
     ("user_namespace::a_volume_is_its_users", user_namespace::a_volume_is_its_users),
     ("user_namespace::execs_are_inside_too", user_namespace::execs_are_inside_too),
     (
-        "paths::no_descriptor_of_the_host_is_a_working_directory",
-        paths::no_descriptor_of_the_host_is_a_working_directory,
-    ),
-    ("paths::only_a_containers_own_folder_is_made", paths::only_a_containers_own_folder_is_made),
-    ("paths::what_is_open_is_the_containers", paths::what_is_open_is_the_containers),
-    ("paths::the_runtimes_program_stays_as_it_is", paths::the_runtimes_program_stays_as_it_is),
-    (
-        "paths::the_kernels_folders_are_reached_by_no_link",
-        paths::the_kernels_folders_are_reached_by_no_link,
-    ),
-    ("paths::nothing_is_mounted_over_procfs", paths::nothing_is_mounted_over_procfs),
-    ("paths::the_hosts_files_keep_their_rights", paths::the_hosts_files_keep_their_rights),
-    (
-        "paths::files_are_hidden_by_the_null_device_alone",
-        paths::files_are_hidden_by_the_null_device_alone,
-    ),
-    ("paths::the_console_is_reached_by_no_link", paths::the_console_is_reached_by_no_link),
-    ("paths::execs_are_held_up_by_no_file", paths::execs_are_held_up_by_no_file),
-    ("paths::mounts_propagate_as_asked", paths::mounts_propagate_as_asked),
-    ("paths::tunnels_can_be_made", paths::tunnels_can_be_made),
-    ("paths::what_can_be_opened_can_be_made", paths::what_can_be_opened_can_be_made),
-    (
-        "paths::devices_in_a_volume_lead_to_no_file_of_the_hosts",
-        paths::devices_in_a_volume_lead_to_no_file_of_the_hosts,
+        "path_escapes::no_descriptor_of_the_host_is_a_working_directory",
+        path_escapes::no_descriptor_of_the_host_is_a_working_directory,
     ),
     (
-        "paths::shared_memory_is_found_without_its_processes",
-        paths::shared_memory_is_found_without_its_processes,
+        "path_escapes::only_a_containers_own_folder_is_made",
+        path_escapes::only_a_containers_own_folder_is_made,
     ),
-    ("paths::no_device_opens_for_what_copies_files", paths::no_device_opens_for_what_copies_files),
+    ("path_escapes::what_is_open_is_the_containers", path_escapes::what_is_open_is_the_containers),
+    (
+        "path_escapes::the_runtimes_program_stays_as_it_is",
+        path_escapes::the_runtimes_program_stays_as_it_is,
+    ),
+    (
+        "path_escapes::the_kernels_folders_are_reached_by_no_link",
+        path_escapes::the_kernels_folders_are_reached_by_no_link,
+    ),
+    ("path_escapes::nothing_is_mounted_over_procfs", path_escapes::nothing_is_mounted_over_procfs),
+    (
+        "path_escapes::the_hosts_files_keep_their_rights",
+        path_escapes::the_hosts_files_keep_their_rights,
+    ),
+    (
+        "path_escapes::files_are_hidden_by_the_null_device_alone",
+        path_escapes::files_are_hidden_by_the_null_device_alone,
+    ),
+    (
+        "path_escapes::the_console_is_reached_by_no_link",
+        path_escapes::the_console_is_reached_by_no_link,
+    ),
+    ("path_escapes::execs_are_held_up_by_no_file", path_escapes::execs_are_held_up_by_no_file),
+    ("path_escapes::mounts_propagate_as_asked", path_escapes::mounts_propagate_as_asked),
+    ("path_escapes::tunnels_can_be_made", path_escapes::tunnels_can_be_made),
+    ("path_escapes::what_can_be_opened_can_be_made", path_escapes::what_can_be_opened_can_be_made),
+    (
+        "path_escapes::devices_in_a_volume_lead_to_no_file_of_the_hosts",
+        path_escapes::devices_in_a_volume_lead_to_no_file_of_the_hosts,
+    ),
+    (
+        "path_escapes::shared_memory_is_found_without_its_processes",
+        path_escapes::shared_memory_is_found_without_its_processes,
+    ),
+    (
+        "path_escapes::no_device_opens_for_what_copies_files",
+        path_escapes::no_device_opens_for_what_copies_files,
+    ),
     (
         "execs::an_execs_time_is_limited_from_its_beginning",
         execs::an_execs_time_is_limited_from_its_beginning,
@@ -245,9 +266,9 @@ const TESTS: &[(&str, Test)] = &[
     ),
     (
         "none_starts_while_user_namespaces_are_used_up",
-        failures::none_starts_while_user_namespaces_are_used_up,
+        setup_failures::none_starts_while_user_namespaces_are_used_up,
     ),
-    ("every_failing_step_leaves_nothing", failures::every_failing_step_leaves_nothing),
+    ("every_failing_step_leaves_nothing", setup_failures::every_failing_step_leaves_nothing),
 ];
 
 fn a_container_is_alone(fixture: &Fixture) {

@@ -1,12 +1,12 @@
 //! The default filter of system calls.
 
-use super::calls;
 use super::fixture::Fixture;
+use super::syscall_probes;
 
 pub(super) fn programs_of_both_widths_are_filtered(fixture: &Fixture) {
     if !cfg!(target_arch = "x86_64") {
         return println!("SKIPPED: the programs are of x86");
     }
-    calls::write(&fixture.dir.path().join("image"));
-    calls::check(&fixture.sh(calls::ALL, |_| {}).1);
+    syscall_probes::write(&fixture.dir.path().join("image"));
+    syscall_probes::check(&fixture.sh(syscall_probes::ALL, |_| {}).1);
 }

@@ -3,7 +3,7 @@
 use shoal_runtime::Namespace;
 
 use super::fixture::{Fixture, until};
-use super::paths::exec;
+use super::path_escapes::exec;
 
 pub(super) fn those_without_a_name_end_as_others(fixture: &Fixture) {
     // The first process of a pid namespace is spared what it has no handler for.

@@ -1,0 +1,263 @@
+//! Images that were built here, on their way to others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use shoal_image::build::{
+    BuildError, BuildRequest, Builder, Command, Context, Output, Runner, Running,
+};
+use shoal_image::{ImageStore, LayerProgress, LayerState, Logins, Platform, PullEvent};
+use shoal_proto::v1::build_progress::Progress;
+use shoal_proto::v1::build_step::State;
+use shoal_proto::v1::{self, BuildDone, BuildSpec};
+use tokio::sync::mpsc;
+
+use crate::image_fixtures::{INDEX, Packed, big, image_for, index, layer};
+use crate::mock_registry::Server;
+use crate::real_registry::{Registry, cannot_run};
+use crate::{Store, no_root, read, reference};
+
+/// For builds that only copy.
+struct Nobody;
+
+impl Runner for Nobody {
+    fn new_id(&self) -> std::io::Result<String> {
+        Err(std::io::ErrorKind::Unsupported.into())
+    }
+
+    fn runs(&self, _platform: &Platform) -> bool {
+        false
+    }
+
+    fn is_apart(&self, _: std::net::IpAddr) -> bool {
+        false
+    }
+
+    fn mount_points(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    fn run(&self, _command: Command, _output: mpsc::Sender<Output>) -> Running {
+        unreachable!("it runs nothing")
+    }
+}
+
+fn spec(name: &str, architectures: &[&str]) -> BuildSpec {
+    let platforms = architectures.iter().map(|&architecture| v1::Platform {
+        architecture: architecture.to_owned(),
+        os: "linux".to_owned(),
+        ..v1::Platform::default()
+    });
+    BuildSpec {
+        dockerfile: Some(
+            "FROM scratch\nARG TARGETARCH\nCOPY <<file /dir/\n$TARGETARCH\nfile\n".into(),
+        ),
+        tags: vec![name.to_owned()],
+        platforms: platforms.collect(),
+        ..BuildSpec::default()
+    }
+}
+
+async fn build(store: &Store, name: &str, architectures: &[&str]) -> BuildDone {
+    build_as(store, spec(name, architectures)).await.0
+}
+
+/// Says as well how many steps were known.
+async fn build_as(store: &Store, spec: BuildSpec) -> (BuildDone, usize) {
+    let (done, known) = build_of(&store.store, spec, BTreeMap::new()).await;
+    (done.unwrap(), known)
+}
+
+/// The same with contexts.
+pub(crate) async fn build_of(
+    store: &ImageStore,
+    spec: BuildSpec,
+    contexts: BTreeMap<String, Context>,
+) -> (Result<BuildDone, BuildError>, usize) {
+    let ssh = BTreeMap::new();
+    let request = BuildRequest { spec, contexts, logins: Logins::default(), ssh };
+    let (sender, mut told) = mpsc::channel::<v1::BuildProgress>(1);
+    let listen = async {
+        let mut known = 0;
+        while let Some(progress) = told.recv().await {
+            if let Some(Progress::Step(step)) = progress.progress {
+                known += usize::from(step.state() == State::Cached);
+            }
+        }
+        known
+    };
+    let builder = Builder::new(store.clone()).await.unwrap();
+    tokio::join!(builder.build(Arc::new(Nobody), request, sender), listen)
+}
+
+#[tokio::test]
+async fn a_built_image_is_the_same_by_way_of_a_registry_and_of_another_node() {
+    if no_root() || cannot_run() {
+        return;
+    }
+    let (registry, store) = (Registry::start(false).await, Store::new().await);
+    let name = registry.name("app:1");
+    let built = build(&store, &name, &["amd64"]).await;
+    // Another node asks for what its manifest names, by digest.
+    let image = store.store.resolve(&name).await.unwrap().unwrap();
+    let blob = store.store.open_blob(&image.layers[0]).await.unwrap();
+    assert!(blob.is_some_and(|blob| blob.size() > 0));
+    let logins = Logins::default();
+    let digest = store.store.push(&reference(&name), &logins, |_| ()).await.unwrap();
+    let other = Store::new().await;
+    let pulled = other.pull(&registry.name(&format!("app@{digest}"))).await.unwrap();
+    assert_eq!(pulled.id.to_string(), built.id);
+    assert_eq!(read(other.layers(&pulled).await[0].join("dir/file")), "amd64\n");
+    // Compressed, though the other node was given it as it is.
+    let manifest = read(store.path(&format!("blobs/{}", digest.to_string().replace(':', "/"))));
+    assert!(manifest.contains("tar+gzip"), "{manifest}");
+    assert!(store.store.verify(None).await.unwrap().is_empty());
+    let again = store.store.push(&reference(&name), &logins, |_| ()).await.unwrap();
+    assert_eq!(again, digest);
+}
+
+#[tokio::test]
+async fn an_image_for_several_platforms_is_pushed_whole() {
+    if no_root() || cannot_run() {
+        return;
+    }
+    let (registry, store) = (Registry::start(false).await, Store::new().await);
+    let name = registry.name("app:1");
+    build(&store, &name, &["amd64", "arm64"]).await;
+    store.store.prune(shoal_image::PruneOptions::default()).await.unwrap();
+    store.store.push(&reference(&name), &Logins::default(), |_| ()).await.unwrap();
+    let other = Store::new().await;
+    for architecture in ["amd64", "arm64"] {
+        let platform = Platform::new("linux", architecture, None);
+        let (name, logins) = (reference(&name), Logins::default());
+        let image = other.store.pull(&name, &platform, &logins, |_| ()).await.unwrap();
+        assert_eq!(read(other.layers(&image).await[0].join("dir/file")).trim(), architecture);
+    }
+}
+
+#[tokio::test]
+async fn a_dockerfile_gives_no_image_a_name() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let [good, evil] =
+        ["good", "evil"].map(|who| image_for("amd64", &[layer(&[("who", who)], Packed::Gzip)]));
+    server.push("db", "1", &good);
+    server.push("other", "1", &evil);
+    let name = server.name("db:1");
+    store.pull(&name).await.unwrap();
+    store.pull(&server.name("other:1")).await.unwrap();
+    let from = async |base: String| {
+        let spec = BuildSpec { dockerfile: Some(format!("FROM {base}\n")), ..BuildSpec::default() };
+        build_of(&store.store, spec, BTreeMap::new()).await.0
+    };
+    // Whether that is built or not.
+    let _ = from(format!("{name}@{}", evil.digest())).await;
+    assert_eq!(store.store.resolve(&name).await.unwrap().unwrap().id, good.id());
+    from(good.id().to_string()).await.unwrap();
+
+    let arm = image_for("arm64", &[layer(&[("who", "arm")], Packed::Gzip)]);
+    server.push("db", "arm", &arm);
+    server.manifest("db", "1", INDEX, &index(&[("amd64", &good), ("arm64", &arm)]));
+    from(format!("--platform=linux/arm64 {name}")).await.unwrap();
+    assert_eq!(store.store.resolve(&name).await.unwrap().unwrap().id, good.id());
+
+    // Nor one that no image here has yet.
+    server.manifest("db", "2", INDEX, &index(&[("amd64", &good), ("arm64", &arm)]));
+    from(format!("--platform=linux/arm64 {}", server.name("db:2"))).await.unwrap();
+    let tagged = store.store.resolve(&server.name("db:2")).await.unwrap();
+    assert_eq!(tagged.is_some(), cfg!(target_arch = "aarch64"));
+
+    // Nor that of one that was made here.
+    let own = server.name("db:arm");
+    let (dockerfile, tags) = (Some(format!("FROM {name}\nLABEL own=1\n")), vec![own.clone()]);
+    let spec = BuildSpec { dockerfile, tags, ..BuildSpec::default() };
+    build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap();
+    let made = store.store.resolve(&own).await.unwrap().unwrap().id;
+    from(format!("--platform=linux/arm64 {own}")).await.unwrap();
+    assert_eq!(store.store.resolve(&own).await.unwrap().unwrap().id, made);
+    server.push("db", "arm", &evil);
+    let spec =
+        BuildSpec { dockerfile: Some(format!("FROM {own}\n")), pull: true, ..BuildSpec::default() };
+    build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap();
+    assert_eq!(store.store.resolve(&own).await.unwrap().unwrap().id, made);
+}
+
+#[tokio::test]
+async fn an_image_keeps_its_digest_when_another_with_its_layers_is_pushed() {
+    if no_root() || cannot_run() {
+        return;
+    }
+    let (registry, store) = (Registry::start(false).await, Store::new().await);
+    let first = build(&store, "app:1", &["amd64"]).await;
+    let (other, logins) = (registry.name("other:1"), Logins::default());
+    build(&store, &other, &["amd64"]).await;
+    store.store.push(&reference(&other), &logins, |_| ()).await.unwrap();
+    assert_eq!(build(&store, "app:1", &["amd64"]).await.digest, first.digest);
+    let pinned = store.store.pin(&reference("app:1"), &logins).await.unwrap();
+    assert_eq!(pinned.digest.as_str(), first.digest);
+}
+
+#[tokio::test]
+async fn a_cache_image_counts_for_the_builds_that_name_it() {
+    if no_root() || cannot_run() {
+        return;
+    }
+    let (registry, store) = (Registry::start(false).await, Store::new().await);
+    let cache = vec![format!("type=registry,ref={}", registry.name("cache:1"))];
+    let own = || spec("app:1", &["amd64"]);
+    build_as(&store, BuildSpec { cache_to: cache.clone(), ..own() }).await;
+    let other = Store::new().await;
+    let naming = || BuildSpec { cache_from: cache.clone(), ..own() };
+    assert_eq!(build_as(&other, naming()).await.1, 1);
+    assert_eq!(build_as(&other, own()).await.1, 0, "it trusts whoever has written the cache image");
+    assert_eq!(build_as(&other, own()).await.1, 1);
+}
+
+#[tokio::test]
+async fn a_push_tells_how_much_of_a_layer_is_compressed_and_sent() {
+    if no_root() || cannot_run() {
+        return;
+    }
+    let (registry, store) = (Registry::start(false).await, Store::new().await);
+    let name = registry.name("app:1");
+    let context = Context::Archive(Box::new(std::io::Cursor::new(big(3, 24 << 20).blob)));
+    let spec = BuildSpec {
+        dockerfile: Some("FROM scratch\nCOPY big /\n".into()),
+        tags: vec![name.clone()],
+        ..BuildSpec::default()
+    };
+    build_of(&store.store, spec, [(String::new(), context)].into()).await.0.unwrap();
+    let mut told = Vec::new();
+    let tell = |event| {
+        if let PullEvent::Layer(layer) = event {
+            told.push(layer);
+        }
+    };
+    store.store.push(&reference(&name), &Logins::default(), tell).await.unwrap();
+    let is_packing = |one: &LayerProgress| {
+        one.state == LayerState::Packing && one.total > 24 << 20 && one.current <= one.total
+    };
+    assert!(told.iter().any(|one| is_packing(one) && one.current > 0), "{told:?}");
+    let last = told.last().unwrap();
+    assert_eq!((last.state, last.current), (LayerState::Done, last.total));
+    assert!(last.total < 24 << 20 && told.iter().all(|one| one.digest == last.digest), "{told:?}");
+}
+
+#[tokio::test]
+async fn no_command_has_mounts_or_copies_of_a_secret_without_end() {
+    if no_root() {
+        return;
+    }
+    let store = Store::new().await;
+    for (kind, times, words) in
+        [("secret,id=key", 9, "more than 8 times"), ("tmpfs,target=/a", 257, "256 mounts")]
+    {
+        let mounts = format!("--mount=type={kind} ").repeat(times);
+        let dockerfile = Some(format!("FROM scratch\nRUN {mounts} true\n"));
+        let spec = BuildSpec { dockerfile, ..BuildSpec::default() };
+        let error = build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap_err().to_string();
+        assert!(error.contains(words), "{error}");
+    }
+}

@@ -1,0 +1,127 @@
+//! Images of what containers have written.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use shoal_image::{CommitOptions, Image, ImageError, ImportOptions};
+
+use crate::image_fixtures::tar;
+use crate::snapshots::Mounted;
+use crate::{Store, names, no_root, read, reference};
+
+async fn base(store: &Store) -> Image {
+    let archive =
+        tar(&[("etc/", ""), ("etc/gone", "x"), ("etc/kept", "x"), ("var/", ""), ("var/old", "x")]);
+    let mut options = ImportOptions::new(reference("base"));
+    options.env = vec!["A=b".into()];
+    store.store.import(&archive[..], options).await.unwrap()
+}
+
+#[tokio::test]
+async fn what_a_container_has_changed_becomes_an_image() {
+    if no_root() {
+        return;
+    }
+    let store = Store::new().await;
+    let base = base(&store).await;
+    let snapshot = store.store.prepare_snapshot("c", &base).await.unwrap();
+    let mounted = Mounted::new(store.folder.path(), &snapshot);
+    fs::remove_file(mounted.0.join("etc/gone")).unwrap();
+    fs::remove_dir_all(mounted.0.join("var")).unwrap();
+    fs::create_dir(mounted.0.join("var")).unwrap();
+    fs::write(mounted.0.join("var/new"), "y").unwrap();
+    fs::write(mounted.0.join("own"), "the container's").unwrap();
+    fs::set_permissions(&mounted.0, fs::Permissions::from_mode(0o711)).unwrap();
+    let config = store.store.details("base").await.unwrap().unwrap().config;
+    let options = CommitOptions {
+        config,
+        reference: Some(reference("app:2")),
+        changes: vec!["CMD [\"/new\"]".into(), "ENV C=$A".into()],
+        author: "me".into(),
+        comment: "why".into(),
+        created_by: "/bin/sh".into(),
+        left_out: vec!["own".into()],
+    };
+    let image = store.store.commit("c", options.clone()).await.unwrap();
+    drop(mounted);
+    assert_eq!((image.tags.clone(), image.layers.len()), (vec!["app:2".to_owned()], 2));
+    let run = image.config.config().clone().unwrap();
+    assert_eq!(run.env().clone().unwrap(), ["A=b", "C=b"]);
+    assert_eq!(run.cmd().clone().unwrap(), ["/new"]);
+    let history = image.config.history().clone().unwrap();
+    let last = history.last().unwrap();
+    assert_eq!((history.len(), last.comment().as_deref()), (2, Some("why")));
+    assert_eq!(last.created_by().as_deref(), Some("/bin/sh"));
+
+    let snapshot = store.store.prepare_snapshot("d", &image).await.unwrap();
+    let mounted = Mounted::new(store.folder.path(), &snapshot);
+    let set = |path: &str| names(&mounted.0.join(path)).into_iter().collect::<Vec<_>>();
+    assert_eq!(
+        (set(""), set("etc"), set("var")),
+        (vec!["etc".into(), "var".into()], vec!["kept".into()], vec!["new".into()],)
+    );
+    assert_eq!(fs::metadata(&mounted.0).unwrap().permissions().mode() & 0o7777, 0o711);
+    drop(mounted);
+
+    // The same files are the same layer, which is there already.
+    let again =
+        store.store.commit("c", CommitOptions { reference: None, ..options }).await.unwrap();
+    assert_eq!((again.layers, store.count("layers")), (image.layers, 2));
+    assert!(store.store.verify(None).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_commit_that_fails_leaves_nothing() {
+    if no_root() {
+        return;
+    }
+    let store = Store::new().await;
+    let base = base(&store).await;
+    let error = store.store.commit("none", CommitOptions::default()).await.unwrap_err();
+    assert!(matches!(error, ImageError::NoSnapshot(_)), "{error}");
+    let snapshot = store.store.prepare_snapshot("c", &base).await.unwrap();
+    let changes = vec!["RUN x".to_owned()];
+    let error =
+        store.store.commit("c", CommitOptions { changes, ..CommitOptions::default() }).await;
+    assert!(error.unwrap_err().to_string().contains("RUN x"));
+    fs::write(snapshot.upper.join(".wh.x"), "").unwrap();
+    let error = store.store.commit("c", CommitOptions::default()).await.unwrap_err().to_string();
+    assert!(error.contains(".wh.x"), "{error}");
+    store.settles(1, 3).await;
+}
+
+#[tokio::test]
+async fn a_commit_ends_with_who_asks_for_it_and_at_the_size_of_the_disk() {
+    if no_root() {
+        return;
+    }
+    let store = Store::new().await;
+    let base = base(&store).await;
+    let snapshot = store.store.prepare_snapshot("c", &base).await.unwrap();
+    // Nothing but a hole: some hours of zeros, and some minutes.
+    let file = fs::File::create(snapshot.upper.join("holes")).unwrap();
+    file.set_len(8 << 40).unwrap();
+    let error = store.store.commit("c", CommitOptions::default()).await.unwrap_err().to_string();
+    assert!(error.contains("holes") && error.contains("larger than the disk"), "{error}");
+    file.set_len(64 << 30).unwrap();
+    let waits = std::time::Duration::from_millis(200);
+    let commit = store.store.commit("c", CommitOptions::default());
+    assert!(!tokio::time::timeout(waits, commit).await.is_ok_and(|done| done.is_ok()));
+    store.settles(1, 3).await;
+}
+
+#[tokio::test]
+async fn damage_is_found() {
+    if no_root() {
+        return;
+    }
+    let store = Store::new().await;
+    let base = base(&store).await;
+    assert_eq!(store.store.verify(Some("base")).await.unwrap(), []);
+    let file = store.layers(&base).await[0].join("etc/kept");
+    assert_eq!(read(&file), "x");
+    fs::write(&file, "y").unwrap();
+    let found = store.store.verify(None).await.unwrap();
+    assert!(found[0].reason.contains("not those of its archive"), "{found:?}");
+    store.settles(1, 3).await;
+}

@@ -1,0 +1,168 @@
+//! A process that is killed at any moment leaves a store that is whole.
+//!
+//! `SHOAL_KILLS` says how often (`make kills`: 300); each try takes half a second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_image::{CommitOptions, Digest, ImageStore, ImportOptions, PruneOptions, RegistryConfig};
+
+use crate::image_fixtures::{big, image, tar};
+use crate::mock_registry::Server;
+use crate::real_registry::{Registry, cannot_run};
+use crate::{amd64, no_root, reference};
+
+/// Where the process that is killed works, the registry that it pulls from, and one that it pushes to, if there is
+/// one.
+const FOLDER: &str = "SHOAL_TEST_KILLED";
+const REGISTRY: &str = "SHOAL_TEST_REGISTRY";
+const PUSHED: &str = "SHOAL_TEST_PUSHED";
+const KILLS: &str = "SHOAL_KILLS";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_that_is_killed_leaves_a_whole_store() {
+    if let (Some(folder), Ok(registry)) = (std::env::var_os(FOLDER), std::env::var(REGISTRY)) {
+        return work(Path::new(&folder), &registry).await;
+    }
+    if no_root() {
+        return;
+    }
+    let (server, folder) = (Server::start().await, tempfile::tempdir().unwrap());
+    for tag in 0..4 {
+        server.push("app", &tag.to_string(), &image(&[big(7, 200_000), big(tag, 100_000)]));
+    }
+    let pushed = if cannot_run() { None } else { Some(Registry::start(false).await) };
+    let kills = std::env::var(KILLS).ok().and_then(|text| text.parse().ok()).unwrap_or(12);
+    for round in 0..kills {
+        let test = "crash_recovery::a_process_that_is_killed_leaves_a_whole_store";
+        let mut child = Command::new(std::env::current_exe().unwrap())
+            .args([test, "--exact"])
+            .env(FOLDER, folder.path())
+            .env(REGISTRY, server.name("app"))
+            .envs(pushed.as_ref().map(|registry| (PUSHED, registry.name("own"))))
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
+        // Some while it opens the store, most in the middle of something.
+        tokio::time::sleep(Duration::from_millis(round * 137 % 700)).await;
+        assert_eq!(child.try_wait().unwrap(), None, "round {round}: it has ended by itself");
+        child.kill().unwrap();
+        child.wait().unwrap();
+        check(folder.path(), round).await;
+    }
+}
+
+/// What was done is there, and all that is there is whole.
+async fn check(folder: &Path, round: u64) {
+    let root = folder.join("store");
+    let store = ImageStore::open(&root, RegistryConfig::default()).await.unwrap();
+    assert_eq!(store.verify(None).await.unwrap(), [], "round {round}");
+    let told = fs::read_to_string(folder.join("done")).unwrap_or_default();
+    let mut done: BTreeMap<&str, Option<&str>> = BTreeMap::new();
+    for line in told.lines().filter(|line| line.ends_with('.')) {
+        let mut words = line.trim_end_matches('.').split(' ');
+        done.insert(words.next().unwrap(), words.next());
+    }
+    for (name, id) in done {
+        if let Some(id) = id {
+            let found = store.resolve(name).await.unwrap();
+            let found = found.unwrap_or_else(|| panic!("round {round}: {name} is gone"));
+            assert_eq!(found.id.as_str(), id, "round {round}: {name}");
+            let id = format!("look-{round}");
+            store.prepare_snapshot(&id, &found).await.unwrap();
+            store.remove_snapshot(&id).await.unwrap();
+        }
+    }
+    for name in crate::names(&root.join("registry/sha256")) {
+        let bytes = fs::read(root.join("registry/sha256").join(&name)).unwrap();
+        assert_eq!(Digest::of(&bytes).hex(), name, "round {round}: a blob of the registry");
+    }
+    let names = |folder: &str| crate::names(&root.join(folder));
+    crate::wait(
+        || names("tmp").is_empty() && names("trash").is_empty(),
+        || format!("round {round}: {:?} {:?}", names("tmp"), names("trash")),
+    )
+    .await;
+}
+
+/// Pulls, imports, commits, pushes, saves, loads, takes uploads and removes until it is killed.
+async fn work(folder: &Path, registry: &str) {
+    let store = ImageStore::open(&folder.join("store"), RegistryConfig::default()).await.unwrap();
+    let done = File::options().create(true).append(true).open(folder.join("done")).unwrap();
+    let tell = |line: String| (&done).write_all(format!("{line}.\n").as_bytes()).unwrap();
+    let start = std::process::id();
+    let pulls = async {
+        for turn in 0.. {
+            let name = format!("{registry}:{}", turn % 4);
+            let reference = reference(&name);
+            store.pull(&reference, &amd64(), &Default::default(), |_| ()).await.unwrap();
+            if turn % 3 == 0 {
+                store.remove(&name, true).await.unwrap();
+            }
+            store.prune(PruneOptions::default()).await.unwrap();
+        }
+    };
+    let commits = async {
+        for turn in 0.. {
+            let name = format!("own{}", turn % 3);
+            // From here on nobody knows until it is done.
+            tell(name.clone());
+            let text = format!("{start} {turn}");
+            let archive = tar(&[("a", text.as_str())]);
+            let options = ImportOptions::new(reference(&format!("base{}", turn % 2)));
+            let base = store.import(&archive[..], options).await.unwrap();
+            let id = format!("c{start}-{turn}");
+            let snapshot = store.prepare_snapshot(&id, &base).await.unwrap();
+            fs::write(snapshot.upper.join("b"), &text).unwrap();
+            let options =
+                CommitOptions { reference: Some(reference(&name)), ..CommitOptions::default() };
+            let made = store.commit(&id, options).await.unwrap();
+            tell(format!("{name} {}", made.id));
+            if let Ok(pushed) = std::env::var(PUSHED) {
+                let pushed = reference(&format!("{pushed}:{}", turn % 3));
+                store.tag(&name, &pushed).await.unwrap();
+                store.push(&pushed, &Default::default(), |_| ()).await.unwrap();
+            }
+            store.remove_snapshot(&id).await.unwrap();
+            let archive = Archive::default();
+            store.save(&[name], archive.clone()).await.unwrap();
+            let bytes = std::mem::take(&mut *archive.0.lock().unwrap());
+            store.load(&bytes[..]).await.unwrap();
+        }
+    };
+    // What the cluster's registry is sent, and what it lets go of.
+    let uploads = async {
+        let shelf = store.shelf();
+        for turn in 0_u32.. {
+            let bytes = Bytes::from(format!("{start} {turn} ").repeat(50_000));
+            let mut incoming = shelf.receive().await.unwrap();
+            for piece in bytes.chunks(64 << 10) {
+                incoming = incoming.write(bytes.slice_ref(piece)).await.unwrap();
+            }
+            assert!(incoming.keep(&Digest::of(&bytes)).await.unwrap());
+            if turn % 8 == 0 {
+                shelf.sweep(BTreeSet::new(), Duration::ZERO).await.unwrap();
+            }
+        }
+    };
+    tokio::join!(pulls, commits, uploads);
+}
+
+#[derive(Clone, Default)]
+struct Archive(Arc<Mutex<Vec<u8>>>);
+
+impl Write for Archive {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,148 @@
+//! Disks that fill up.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use shoal_image::build::Context;
+use shoal_image::{ImageError, ImageStore, ImportOptions, RegistryConfig};
+use shoal_proto::v1::BuildSpec;
+
+use crate::built_images::build_of;
+use crate::image_fixtures::{big, image, tar};
+use crate::mock_registry::Server;
+use crate::{amd64, no_root, reference};
+
+/// A disk of its own, in memory.
+struct Disk(tempfile::TempDir);
+
+impl Disk {
+    fn new(options: &std::ffi::CStr) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        mount("tmpfs", folder.path(), "tmpfs", MountFlags::empty(), options).unwrap();
+        Self(folder)
+    }
+
+    fn path(&self) -> &Path {
+        self.0.path()
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = unmount(self.path(), UnmountFlags::DETACH);
+    }
+}
+
+/// As if the image had been used last so long ago.
+fn age(store: &Path, id: &str, hours: u64) {
+    let blob: PathBuf = store.join("blobs").join(id.replace(':', "/"));
+    let then = SystemTime::now() - Duration::from_secs(hours * 3600);
+    std::fs::File::open(blob).unwrap().set_modified(then).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn images_that_nobody_uses_make_room_and_others_stay() {
+    if no_root() {
+        return;
+    }
+    let disk = Disk::new(c"size=56m");
+    let server = Server::start().await;
+    let store = ImageStore::open(disk.path(), RegistryConfig::default()).await.unwrap();
+    let pull = async |name: &str| {
+        let name = reference(&server.name(name));
+        store.pull(&name, &amd64(), &Default::default(), |_| ()).await
+    };
+    // Each takes some 14 MB, unpacked and as it came.
+    for (seed, name) in ["used", "old", "older", "new"].into_iter().enumerate() {
+        server.push(name, "1", &image(&[big(seed as u32 + 1, 8 << 20)]));
+    }
+    store.import(&tar(&[("a", "x")])[..], ImportOptions::new(reference("own"))).await.unwrap();
+    let own = store.resolve("own").await.unwrap().unwrap();
+    let mut ids = vec![own.id.clone()];
+    for name in ["used:1", "old:1", "older:1"] {
+        ids.push(pull(name).await.unwrap().id);
+    }
+    let used = store.resolve(ids[1].as_str()).await.unwrap().unwrap();
+    store.prepare_snapshot("container", &used).await.unwrap();
+    let full = pull("new:1").await.unwrap_err();
+    assert!(matches!(full, ImageError::DiskFull { .. }), "what was just pulled stays: {full}");
+    for (id, hours) in ids.iter().zip([9, 8, 2, 3]) {
+        age(disk.path(), id.as_str(), hours);
+    }
+    let new = pull("new:1").await.unwrap();
+    let mut left: Vec<_> = store.list().await.unwrap().into_iter().map(|image| image.id).collect();
+    left.sort();
+    assert!(left.contains(&ids[0]) && left.contains(&ids[1]) && left.contains(&new.id));
+    assert!(!left.contains(&ids[3]), "the oldest is still there");
+    assert_eq!(store.verify(None).await.unwrap(), []);
+
+    // What can't be sent again gets its room on the way.
+    age(disk.path(), new.id.as_str(), 1);
+    for seed in [9, 10] {
+        let (archive, name) = (big(seed, 8 << 20).blob, reference(&format!("large{seed}")));
+        store.import(&archive[..], ImportOptions::new(name)).await.unwrap();
+    }
+    assert!(store.resolve(ids[0].as_str()).await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn images_that_nobody_uses_make_room_for_what_builds_bring_and_unpack() {
+    if no_root() {
+        return;
+    }
+    let server = Server::start().await;
+    let names = ["a", "b", "c"].map(|name| reference(&server.name(&format!("{name}:1"))));
+    for (seed, name) in ["a", "b", "c"].into_iter().enumerate() {
+        server.push(name, "1", &image(&[big(seed as u32 + 1, 8 << 20)]));
+    }
+    let archive = |name: &str, text: &str| String::from_utf8(tar(&[(name, text)])).unwrap();
+    let (large, small) = ("x".repeat(13 << 20), "x".repeat(6 << 20));
+    // Of 56 MB the images have 48.
+    for (instruction, context) in [
+        ("COPY file /", archive("file", &large)),
+        ("ADD app.tar /", archive("app.tar", &archive("file", &small))),
+    ] {
+        let disk = Disk::new(c"size=56m");
+        let store = ImageStore::open(disk.path(), RegistryConfig::default()).await.unwrap();
+        for name in &names {
+            let pulled = store.pull(name, &amd64(), &Default::default(), |_| ()).await.unwrap();
+            age(disk.path(), pulled.id.as_str(), 1);
+        }
+        let spec = BuildSpec {
+            dockerfile: Some(format!("FROM scratch\n{instruction}\n")),
+            tags: vec!["own".to_owned()],
+            ..BuildSpec::default()
+        };
+        let context = Context::Archive(Box::new(std::io::Cursor::new(context)));
+        let (built, _) = build_of(&store, spec, [(String::new(), context)].into()).await;
+        assert!(built.is_ok(), "{instruction}: {built:?}");
+        assert!(store.list().await.unwrap().len() < 4, "{instruction}: nothing had to go");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn room_is_made_for_what_comes_and_not_for_what_a_manifest_claims() {
+    if no_root() {
+        return;
+    }
+    let disk = Disk::new(c"size=40m");
+    let server = Server::start().await;
+    let store = ImageStore::open(disk.path(), RegistryConfig::default()).await.unwrap();
+    let pull = async |name: &str, built| {
+        server.push(name, "latest", &built);
+        store.pull(&reference(&server.name(name)), &amd64(), &Default::default(), |_| ()).await
+    };
+    let large = pull("large", image(&[big(1, 16 << 20)])).await.unwrap();
+    let small = pull("small", image(&[big(2, 1000)])).await.unwrap();
+    age(disk.path(), large.id.as_str(), 2);
+    age(disk.path(), small.id.as_str(), 1);
+    // Nobody checks the size of a layer that is here.
+    let mut boasting = image(&[big(2, 1000), big(3, 8 << 20)]);
+    let mut manifest: serde_json::Value = serde_json::from_slice(&boasting.manifest).unwrap();
+    manifest["layers"][0]["size"] = (1_u64 << 50).into();
+    boasting.manifest = manifest.to_string().into_bytes();
+    pull("boasting", boasting).await.unwrap();
+    assert!(store.resolve(large.id.as_str()).await.unwrap().is_none());
+    assert!(store.resolve(small.id.as_str()).await.unwrap().is_some());
+}

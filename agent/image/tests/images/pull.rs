@@ -1,0 +1,296 @@
+//! What a pull promises when the registry behaves.
+
+use shoal_image::{Credentials, ImageError, LayerState, Logins, PullEvent, RegistryError};
+
+use crate::image_fixtures::{INDEX, Packed, image, image_for, index, layer, with_config};
+use crate::mock_registry::{Access, Server, user_at};
+use crate::{Store, amd64, no_root, read, reference};
+
+#[tokio::test]
+async fn an_image_comes_whole_with_layers_of_every_kind() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let built = image(&[
+        layer(&[("etc/", ""), ("etc/a", "lower"), ("etc/b", "x")], Packed::Gzip),
+        layer(&[("etc/a", "middle"), ("etc/.wh.b", "")], Packed::Zstd),
+        layer(&[("top", "plain")], Packed::Plain),
+    ]);
+    server.push("app", "1", &built);
+    let mut events = Vec::new();
+    let image = store
+        .store
+        .pull(&reference(&server.name("app:1")), &amd64(), &Logins::default(), |event| {
+            events.push(event)
+        })
+        .await
+        .unwrap();
+    assert_eq!((&image.id, &image.manifest_digest), (&built.id(), &built.digest()));
+    assert_eq!(image.layers.len(), 3);
+    assert_eq!(image.size, 5 + 1 + 6 + 5);
+    assert_eq!(image.tags, [server.name("app:1")]);
+    assert_eq!(image.digests, [format!("{}@{}", server.name("app"), built.digest())]);
+    assert_eq!(image.config.config().as_ref().unwrap().cmd().as_ref().unwrap(), &["/bin/serve"]);
+    let layers = store.layers(&image).await;
+    assert_eq!(read(layers[0].join("top")), "plain");
+    assert_eq!(read(layers[1].join("etc/a")), "middle");
+    assert_eq!(read(layers[2].join("etc/a")), "lower");
+    assert_eq!(events[0], PullEvent::Resolved(built.digest()));
+    let done = events.iter().filter(|event| {
+        matches!(event, PullEvent::Layer(l) if l.state == LayerState::Done && l.current == l.total)
+    });
+    assert_eq!(done.count(), 3, "{events:?}");
+    // Manifest, configuration, three compressed layers.
+    store.settles(3, 5).await;
+    let listed = store.store.list().await.unwrap();
+    assert_eq!((listed.len(), &listed[0].id, listed[0].size), (1, &image.id, image.size));
+    assert!(listed[0].created.is_some());
+}
+
+#[tokio::test]
+async fn an_index_gives_the_platforms_image_and_its_own_digest() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let amd = image_for("amd64", &[layer(&[("arch", "amd64")], Packed::Gzip)]);
+    let arm = image_for("arm64", &[layer(&[("arch", "arm64")], Packed::Gzip)]);
+    server.push("app", "amd", &amd);
+    server.push("app", "arm", &arm);
+    let both = index(&[("arm64", &arm), ("amd64", &amd)]);
+    server.manifest("app", "both", INDEX, &both);
+    let name = server.name("app:both");
+    let image = store.pull(&name).await.unwrap();
+    assert_eq!(image.id, amd.id());
+    let pinned = format!("{}@{}", server.name("app"), shoal_image::Digest::of(&both));
+    assert_eq!(image.digests, [pinned.as_str()]);
+    for name in [&pinned, &format!("{}@{}", server.name("app"), amd.digest())] {
+        assert_eq!(store.store.resolve(name).await.unwrap().unwrap().id, amd.id(), "{name}");
+    }
+    let arm64 = "linux/arm64".parse().unwrap();
+    let other =
+        store.store.pull(&reference(&name), &arm64, &Logins::default(), |_| ()).await.unwrap();
+    assert_eq!(other.id, arm.id());
+    let meant = store.store.resolve(&pinned).await.unwrap().unwrap();
+    assert_eq!(meant.id == amd.id(), cfg!(target_arch = "x86_64"), "services are pinned to it");
+    let s390x = "linux/s390x".parse().unwrap();
+    let error = store
+        .store
+        .pull(&reference(&name), &s390x, &Logins::default(), |_| ())
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("linux/s390x") && error.contains("linux/amd64, linux/arm64"), "{error}");
+    let error = store.pull(&server.name("app:arm")).await.unwrap_err();
+    assert!(matches!(error, ImageError::NoPlatform { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn an_image_may_say_that_it_was_made_in_the_year_1() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
+    let config = String::from_utf8(built.config.clone()).unwrap();
+    let config = config.replace("2024-05-06T07:08:09Z", "0001-01-01T00:00:00Z");
+    server.push("app", "1", &with_config(config.into_bytes(), &built.layers));
+    let image = store.pull(&server.name("app:1")).await.unwrap();
+    let store = store.reopen().await;
+    let listed = store.store.list().await.unwrap();
+    assert_eq!((listed.len(), &listed[0].id), (1, &image.id));
+    assert!(listed[0].created.unwrap() < std::time::SystemTime::UNIX_EPOCH);
+}
+
+#[tokio::test]
+async fn a_pinned_image_that_is_here_needs_no_registry() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
+    server.push("app", "1", &built);
+    let pinned = format!("{}@{}", server.name("app"), built.digest());
+    let image = store.pull(&pinned).await.unwrap();
+    assert_eq!((image.tags.len(), image.digests), (0, vec![pinned.clone()]));
+    drop(server);
+    assert_eq!(store.pull(&pinned).await.unwrap().id, built.id());
+}
+
+#[tokio::test]
+async fn a_tag_that_moves_is_followed_and_only_new_layers_are_fetched() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let base = layer(&[("base", "x")], Packed::Gzip);
+    let old = image(&[base.clone(), layer(&[("app", "1")], Packed::Gzip)]);
+    let new = image(&[base.clone(), layer(&[("app", "2")], Packed::Gzip)]);
+    server.push("app", "latest", &old);
+    store.pull(&server.name("app")).await.unwrap();
+    server.push("app", "latest", &new);
+    let image = store.pull(&server.name("app")).await.unwrap();
+    assert_eq!(image.id, new.id());
+    let base_blob = format!("app/blobs/{}", shoal_image::Digest::of(&base.blob));
+    assert_eq!(server.asked(&base_blob), 1);
+    assert_eq!(store.count("layers"), 3);
+    let old = store.store.resolve(old.id().short()).await.unwrap().unwrap();
+    assert!(old.tags.is_empty(), "{:?}", old.tags);
+}
+
+#[tokio::test]
+async fn the_same_layer_twice_and_no_layers_at_all_are_images_too() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let twice = layer(&[("a", "x")], Packed::Gzip);
+    server.push("twice", "1", &image(&[twice.clone(), twice]));
+    server.push("none", "1", &image(&[]));
+    let image = store.pull(&server.name("twice:1")).await.unwrap();
+    assert_eq!((image.layers.len(), store.layers(&image).await.len()), (2, 1));
+    let image = store.pull(&server.name("none:1")).await.unwrap();
+    assert_eq!(store.layers(&image).await, [store.path("empty")]);
+}
+
+#[tokio::test]
+async fn tokens_and_passwords_are_given_when_asked_for() {
+    if no_root() {
+        return;
+    }
+    let server = Server::start().await;
+    let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
+    server.push("app", "1", &built);
+    let name = server.name("app:1");
+    for access in
+        [Access::Token { anonymous: true }, Access::Token { anonymous: false }, Access::Basic]
+    {
+        server.access(access.clone());
+        let anonymous = Store::new().await.pull(&name).await;
+        let is_open = access == Access::Token { anonymous: true };
+        assert_eq!(anonymous.is_ok(), is_open, "{access:?}");
+        if let Err(error) = anonymous {
+            assert!(error.to_string().contains("denies access"), "{error}");
+        }
+        let (right, wrong) = (user_at(&server, "pass"), user_at(&server, "wrong"));
+        assert!(Store::new().await.pull_as(&name, &right).await.is_ok(), "{access:?}");
+        let error = Store::new().await.pull_as(&name, &wrong).await.unwrap_err().to_string();
+        assert!(error.contains("refused the user name and password"), "{access:?}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn a_name_means_what_its_registry_says_or_has_said_last() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let built = [b"x", b"y"]
+        .map(|text| image(&[layer(&[("a", std::str::from_utf8(text).unwrap())], Packed::Gzip)]));
+    let (name, other) = (reference(&server.name("app:1")), reference(&server.name("other:1")));
+    let digest =
+        async |name| store.store.pin(name, &Logins::default()).await.map(|pinned| pinned.digest);
+    for one in &built {
+        server.push("app", "1", one);
+        assert_eq!(digest(&name).await.unwrap(), one.digest());
+    }
+    assert!(digest(&other).await.unwrap_err().to_string().contains("other:1"));
+    store.pull(&server.name("app:1")).await.unwrap();
+    let address = server.address;
+    drop(server);
+    let free = || std::net::TcpStream::connect(address).is_err();
+    crate::wait(free, || "the server does not stop".to_owned()).await;
+    assert_eq!(digest(&name).await.unwrap(), built[1].digest());
+    assert!(store.store.pin(&name, &Logins::default()).await.unwrap().is_remembered);
+    assert!(digest(&other).await.is_err());
+
+    let archive = crate::image_fixtures::tar(&[("a", "x")]);
+    let options = shoal_image::ImportOptions::new(other.clone());
+    let made = store.store.import(&archive[..], options).await.unwrap();
+    assert_eq!(digest(&other).await.unwrap(), made.manifest_digest, "no registry is asked");
+}
+
+#[tokio::test]
+async fn credentials_go_to_no_other_registry() {
+    if no_root() {
+        return;
+    }
+    let (server, other) = (Server::start().await, Server::start().await);
+    server.push("app", "1", &image(&[layer(&[("a", "x")], Packed::Gzip)]));
+    let user = user_at(&other, "pass");
+    Store::new().await.pull_as(&server.name("app:1"), &user).await.unwrap();
+    assert!(server.authorizations().iter().all(|(_, shown)| shown.is_empty()));
+    server.access(Access::Basic);
+    assert!(Store::new().await.pull_as(&server.name("app:1"), &user).await.is_err());
+    assert!(server.authorizations().iter().all(|(_, shown)| shown.is_empty()));
+}
+
+#[tokio::test]
+async fn an_identity_token_is_good_for_others() {
+    if no_root() {
+        return;
+    }
+    let server = Server::start().await;
+    server.push("app", "1", &image(&[layer(&[("a", "x")], Packed::Gzip)]));
+    server.access(Access::Token { anonymous: false });
+    let host = server.address.to_string();
+    for (token, is_good) in [("identity", true), ("another", false)] {
+        let credentials = Credentials::IdentityToken(token.to_owned());
+        let logins = Logins::from_iter([(host.clone(), credentials)]);
+        let pulled = Store::new().await.pull_as(&server.name("app:1"), &logins).await;
+        assert_eq!(pulled.is_ok(), is_good, "{token}: {pulled:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_login_is_tried_without_an_image() {
+    let (server, store) = (Server::start().await, Store::new().await);
+    let host = server.address.to_string();
+    for access in [Access::Token { anonymous: false }, Access::Basic] {
+        server.access(access.clone());
+        for (password, is_good) in [("pass", true), ("wrong", false)] {
+            let (username, password) = ("user".to_owned(), password.to_owned());
+            let credentials = Credentials::Password { username, password };
+            let checked = store.store.check_login(&host, credentials).await;
+            assert_eq!(checked.is_ok(), is_good, "{access:?}: {checked:?}");
+            let is_refused = |error: &ImageError| {
+                matches!(error, ImageError::Registry(RegistryError::BadCredentials { .. }))
+            };
+            assert!(checked.as_ref().err().is_none_or(is_refused), "{access:?}: {checked:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_token_that_runs_out_on_the_way_is_replaced() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
+    server.push("app", "1", &built);
+    server.access(Access::Token { anonymous: true });
+    let mut first = true;
+    let image = store
+        .store
+        .pull(&reference(&server.name("app:1")), &amd64(), &Logins::default(), |_| {
+            if std::mem::take(&mut first) {
+                server.expire_tokens();
+            }
+        })
+        .await;
+    assert_eq!(image.unwrap().id, built.id());
+}
+
+#[tokio::test]
+async fn an_image_without_a_platform_is_taken_as_it_is() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let config = br#"{"os":"","architecture":"","rootfs":{"type":"layers","diff_ids":[]}}"#;
+    server.push("app", "1", &with_config(config.to_vec(), &[]));
+    let image = store.pull(&server.name("app:1")).await.unwrap();
+    assert_eq!(image.platform, amd64());
+}

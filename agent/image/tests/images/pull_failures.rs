@@ -1,0 +1,342 @@
+//! What a pull promises when the registry, the network or the disk doesn't behave.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use shoal_image::{
+    Digest, HostConfig, ImageError, LayerError, Logins, RegistryConfig, RegistryError,
+};
+
+use crate::image_fixtures::{
+    Built, Layer, MANIFEST, Packed, big, image, layer, packed, with_config,
+};
+use crate::mock_registry::{Fault, Server};
+use crate::{Store, no_root, read};
+
+/// An image with one layer that takes several pieces, and the path of the layer's blob.
+fn app(server: &Server) -> (Built, String) {
+    let built = image(&[big(7, 1 << 20)]);
+    server.push("app", "1", &built);
+    let blob = format!("app/blobs/{}", Digest::of(&built.layers[0].blob));
+    (built, blob)
+}
+
+async fn fails(server: &Server) -> ImageError {
+    let store = Store::new().await;
+    let error = store.pull(&server.name("app:1")).await.unwrap_err();
+    store.settles(0, 0).await;
+    assert!(store.store.list().await.unwrap().is_empty());
+    error
+}
+
+#[tokio::test]
+async fn damaged_blobs_are_refused_and_leave_nothing() {
+    if no_root() {
+        return;
+    }
+    let server = Server::start().await;
+    let (built, blob) = app(&server);
+    for at in [0, 5000, built.layers[0].blob.len() - 1] {
+        server.fault(&blob, Fault::Damage(at));
+        let error = fails(&server).await;
+        let ImageError::Layer { source: LayerError::Digest { want, got }, .. } = &error else {
+            panic!("{error}");
+        };
+        assert!(
+            error.to_string().contains(want.as_str()) && error.to_string().contains(got.as_str())
+        );
+    }
+    server.fault(&blob, Fault::Append(b"more"));
+    let error = fails(&server).await;
+    assert!(
+        matches!(error, ImageError::Layer { source: LayerError::TooLong { .. }, .. }),
+        "{error}"
+    );
+    server.fault(&format!("app/blobs/{}", built.id()), Fault::Damage(3));
+    let error = fails(&server).await;
+    assert!(matches!(error, ImageError::Registry(RegistryError::Digest { .. })), "{error}");
+    let manifest = format!("app/manifests/{}", built.digest());
+    server.fault(&manifest, Fault::Damage(3));
+    let store = Store::new().await;
+    let error = store.pull(&server.name(&format!("app@{}", built.digest()))).await.unwrap_err();
+    assert!(error.to_string().contains("does not match its digest"), "{error}");
+}
+
+#[tokio::test]
+async fn a_layer_that_is_not_what_the_configuration_says_is_refused() {
+    if no_root() {
+        return;
+    }
+    let server = Server::start().await;
+    let (right, wrong) = (layer(&[("a", "x")], Packed::Gzip), layer(&[("a", "y")], Packed::Gzip));
+    let config = image(&[right]).config;
+    server.push("app", "1", &with_config(config.clone(), std::slice::from_ref(&wrong)));
+    let error = fails(&server).await;
+    assert!(
+        matches!(error, ImageError::Layer { source: LayerError::DiffId { .. }, .. }),
+        "{error}"
+    );
+    server.push("app", "1", &with_config(config, &[wrong.clone(), wrong]));
+    let error = fails(&server).await.to_string();
+    assert!(error.contains("2 layers and its configuration 1"), "{error}");
+}
+
+#[tokio::test]
+async fn a_layer_that_is_named_as_a_configuration_is_not_read() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let large = image(&[big(1, 8 << 20)]);
+    server.push("large", "1", &large);
+    store.pull(&server.name("large:1")).await.unwrap();
+    let digest = Digest::of(&large.layers[0].blob);
+    let text = String::from_utf8(with_config(b"{}".to_vec(), &[]).manifest).unwrap();
+    let manifest = text.replace(Digest::of(b"{}").as_str(), digest.as_str());
+    server.manifest("app", "1", MANIFEST, manifest.as_bytes());
+    let error = store.pull(&server.name("app:1")).await.unwrap_err();
+    let ImageError::Io { source, .. } = &error else { panic!("{error}") };
+    assert_eq!(source.kind(), std::io::ErrorKind::FileTooLarge);
+}
+
+#[tokio::test]
+async fn a_broken_transfer_goes_on_where_it_broke() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let (built, blob) = app(&server);
+    server.fault(&blob, Fault::Break(100_000));
+    server.fault(&blob, Fault::Status(503));
+    server.fault(&blob, Fault::Break(50_000));
+    let image = store.pull(&server.name("app:1")).await.unwrap();
+    assert_eq!(image.id, built.id());
+    let ranges: Vec<String> =
+        server.requests().into_iter().filter(|r| r.starts_with(&blob)).collect();
+    assert_eq!(
+        ranges,
+        [
+            blob.clone(),
+            format!("{blob} 100000-"),
+            format!("{blob} 100000-"),
+            format!("{blob} 150000-")
+        ]
+    );
+    let layers = store.layers(&image).await;
+    assert_eq!(read(layers[0].join("big")).len(), 1 << 20);
+}
+
+#[tokio::test]
+async fn a_server_without_ranges_starts_again() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let (built, blob) = app(&server);
+    server.fault(&blob, Fault::Break(100_000));
+    server.fault(&blob, Fault::NoRange);
+    assert_eq!(store.pull(&server.name("app:1")).await.unwrap().id, built.id());
+}
+
+#[tokio::test]
+async fn a_transfer_that_never_gets_on_is_given_up() {
+    if no_root() {
+        return;
+    }
+    let server = Server::start().await;
+    let (_, blob) = app(&server);
+    for _ in 0..5 {
+        server.fault(&blob, Fault::Break(0));
+    }
+    let error = fails(&server).await.to_string();
+    assert!(error.contains("broke"), "{error}");
+    assert_eq!(server.asked(&blob), 5);
+}
+
+#[tokio::test]
+async fn documents_that_break_off_are_fetched_again() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let (built, _) = app(&server);
+    let config = format!("app/blobs/{}", built.id());
+    for path in ["app/manifests/1", &config] {
+        server.fault(path, Fault::Break(20));
+        server.fault(path, Fault::Status(429));
+    }
+    assert_eq!(store.pull(&server.name("app:1")).await.unwrap().id, built.id());
+    assert_eq!((server.asked("app/manifests/1"), server.asked(&config)), (3, 3));
+}
+
+#[tokio::test]
+async fn answers_that_are_no_image_say_what_they_are() {
+    if no_root() {
+        return;
+    }
+    let server = Server::start().await;
+    let (built, blob) = app(&server);
+    let manifest = "app/manifests/1";
+    server.fault(manifest, Fault::Status(418));
+    assert!(fails(&server).await.to_string().contains("answers 418"));
+    server.fault(manifest, Fault::Status(403));
+    assert!(fails(&server).await.to_string().contains("denies access to app (on purpose)"));
+    server.fault(&blob, Fault::Status(404));
+    let error = fails(&server).await.to_string();
+    assert!(error.contains("has lost the blob") && error.contains(&blob[10..]), "{error}");
+    for (content, word) in [
+        (&b"<html>"[..], "not valid"),
+        (&vec![b' '; 5 << 20], "longer than"),
+        (br#"{"schemaVersion": 1}"#, "schema version 1"),
+    ] {
+        server.put(manifest, MANIFEST, content);
+        let error = fails(&server).await.to_string();
+        assert!(error.contains(word), "{error}");
+    }
+    server.push("app", "1", &with_config(b"[]".to_vec(), &built.layers));
+    let error = fails(&server).await.to_string();
+    assert!(error.contains("configuration of image"), "{error}");
+}
+
+#[tokio::test]
+async fn an_unknown_image_and_an_absent_registry_are_told_apart() {
+    let (server, store) = (Server::start().await, Store::new().await);
+    let error = store.pull(&server.name("nothing:here")).await.unwrap_err();
+    assert!(matches!(error, ImageError::Registry(RegistryError::NotFound { .. })), "{error}");
+    assert!(error.to_string().contains(&server.name("nothing:here")), "{error}");
+    let name = server.name("app");
+    let address = server.address;
+    drop(server);
+    // The port is free when the server's task is gone.
+    let free = || std::net::TcpStream::connect(address).is_err();
+    crate::wait(free, || "the server does not stop".to_owned()).await;
+    let error = store.pull(&name).await.unwrap_err();
+    assert!(matches!(error, ImageError::Registry(RegistryError::Refused { .. })), "{error}");
+}
+
+#[tokio::test]
+async fn a_full_disk_is_named_and_cleaned_up() {
+    if no_root() {
+        return;
+    }
+    let server = Server::start().await;
+    let disk = Disk::new("size=4m");
+    let store =
+        shoal_image::ImageStore::open(&disk.path(), RegistryConfig::default()).await.unwrap();
+    server.push("large", "1", &image(&[big(3, 8 << 20)]));
+    server.push("small", "1", &image(&[layer(&[("a", "x")], Packed::Gzip)]));
+    let pull = async |name: &str| {
+        store
+            .pull(
+                &crate::reference(&server.name(name)),
+                &crate::amd64(),
+                &Logins::default(),
+                |_| (),
+            )
+            .await
+    };
+    let error = pull("large:1").await.unwrap_err();
+    assert!(matches!(&error, ImageError::DiskFull { path } if *path == disk.path()), "{error}");
+    let empty = || crate::names(&disk.path().join("tmp")).is_empty();
+    let clean = || empty() && crate::names(&disk.path().join("trash")).is_empty();
+    crate::wait(clean, || "partial layers stay".to_owned()).await;
+    pull("small:1").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_does_not_take_the_last_of_a_disk() {
+    if no_root() {
+        return;
+    }
+    // A layer of some kilobytes.
+    leaves_room(layer(&[("zeros", &"0".repeat(80 << 20))], Packed::Zstd)).await;
+    leaves_room(sparse(20_000, 80 << 20)).await;
+}
+
+/// A file of that size, with one byte in each of its first blocks.
+fn sparse(blocks: usize, size: u64) -> Layer {
+    let map: Vec<_> = (0..blocks).map(|block| format!("{},1", block * 4096)).collect();
+    let (map, size, mut head) = (map.join(","), size.to_string(), tar::Builder::new(Vec::new()));
+    let headers = [("GNU.sparse.size", size.as_bytes()), ("GNU.sparse.map", map.as_bytes())];
+    head.append_pax_extensions(headers).unwrap();
+    let file = crate::image_fixtures::tar(&[("sparse", &"x".repeat(blocks))]);
+    packed([&head.get_ref()[..], &file].concat(), Packed::Gzip)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holes_are_verified_only_while_somebody_waits() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    server.push("app", "1", &image(&[sparse(1, 1 << 40)]));
+    store.pull(&server.name("app:1")).await.unwrap();
+    let patience = std::time::Duration::from_secs(1);
+    assert!(tokio::time::timeout(patience, store.store.verify(None)).await.is_err());
+    // What it has unpacked for that goes.
+    store.settles(1, 3).await;
+}
+
+async fn leaves_room(large: Layer) {
+    let (server, disk) = (Server::start().await, Disk::new("size=64m"));
+    server.push("app", "1", &image(&[large]));
+    let store =
+        shoal_image::ImageStore::open(&disk.path(), RegistryConfig::default()).await.unwrap();
+    let (done, path) = (Arc::new(AtomicBool::new(false)), disk.path());
+    let least = std::thread::spawn({
+        let done = Arc::clone(&done);
+        move || {
+            let free = || rustix::fs::statvfs(&path).unwrap().f_bavail * 4096;
+            let mut least = free();
+            while !done.load(Ordering::Relaxed) {
+                least = least.min(free());
+            }
+            least
+        }
+    });
+    let reference = crate::reference(&server.name("app:1"));
+    let error =
+        store.pull(&reference, &crate::amd64(), &Logins::default(), |_| ()).await.unwrap_err();
+    done.store(true, Ordering::Relaxed);
+    let least = least.join().unwrap();
+    assert!(matches!(error, ImageError::DiskFull { .. }), "{error}");
+    // 5 %, and what is written between two looks.
+    assert!(least > 2 << 20, "{least} bytes were left for others");
+}
+
+#[tokio::test]
+async fn an_allowed_plain_registry_is_not_asked_for_tls() {
+    if no_root() {
+        return;
+    }
+    let server = Server::start().await;
+    let (built, _) = app(&server);
+    let mut config = RegistryConfig::default();
+    let host = HostConfig { plain_http: true, ..HostConfig::default() };
+    config.hosts.insert(server.address.to_string(), host);
+    let store = Store::with(config).await;
+    assert_eq!(store.pull(&server.name("app:1")).await.unwrap().id, built.id());
+}
+
+/// A small file system that goes with the test.
+struct Disk(tempfile::TempDir);
+
+impl Disk {
+    fn new(options: &str) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let options = std::ffi::CString::new(options).unwrap();
+        let flags = rustix::mount::MountFlags::empty();
+        rustix::mount::mount("tmpfs", folder.path(), "tmpfs", flags, &*options).unwrap();
+        Self(folder)
+    }
+
+    fn path(&self) -> std::path::PathBuf {
+        self.0.path().to_owned()
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = rustix::mount::unmount(self.0.path(), rustix::mount::UnmountFlags::DETACH);
+    }
+}

@@ -1,0 +1,251 @@
+//! What a push promises, to Debian's `docker-registry`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use shoal_image::{
+    Digest, Image, ImageError, ImportOptions, LayerState, Logins, PullEvent, RegistryError,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::image_fixtures::{INDEX, MANIFEST, Packed, big, image_for, index, layer};
+use crate::mock_registry::{Access, Server};
+use crate::real_registry::{Registry, cannot_run};
+use crate::{Store, no_root, read, reference};
+
+/// An image of one layer, which no compression makes smaller.
+async fn imported(store: &Store, name: &str) -> Image {
+    let archive = big(9, 4 << 20).blob;
+    let options = ImportOptions::new(reference(name));
+    store.store.import(&archive[..], options).await.unwrap()
+}
+
+/// The digest that the registry knows it by, and what has become of its layers.
+async fn push(store: &Store, name: &str) -> Result<(Digest, BTreeSet<String>), ImageError> {
+    let mut last = std::collections::BTreeMap::new();
+    let tell = |event| {
+        if let PullEvent::Layer(layer) = event {
+            last.insert(layer.digest.to_string(), layer);
+        }
+    };
+    let digest = store.store.push(&reference(name), &Logins::default(), tell).await?;
+    assert!(
+        last.values()
+            .all(|layer| { layer.state != LayerState::Done || layer.current == layer.total })
+    );
+    Ok((digest, last.into_values().map(|layer| format!("{:?}", layer.state)).collect()))
+}
+
+#[tokio::test]
+async fn a_registry_is_sent_what_it_does_not_have() {
+    if cannot_run() {
+        return;
+    }
+    let (registry, store) = (Registry::start(false).await, Store::new().await);
+    let name = registry.name("team/app:1");
+    let image = imported(&store, &name).await;
+    let became = |states: &[&str]| states.iter().map(|&state| state.to_owned()).collect();
+    let (digest, states) = push(&store, &name).await.unwrap();
+    assert_eq!((&digest, states), (&image.manifest_digest, became(&["Done"])));
+    assert_eq!(push(&store, &name).await.unwrap(), (digest.clone(), became(&["Exists"])));
+
+    let elsewhere = Store::new().await;
+    let pulled = elsewhere.pull(&registry.name(&format!("team/app@{digest}"))).await.unwrap();
+    assert_eq!(pulled.id, image.id);
+    assert_eq!(read(elsewhere.layers(&pulled).await[0].join("big")).len(), 4 << 20);
+
+    // What the registry has in another repository is not sent either.
+    let other = registry.name("other/app:1");
+    imported(&store, &other).await;
+    assert_eq!(push(&store, &other).await.unwrap().1, became(&["Mounted"]));
+    assert!(Store::new().await.pull(&other).await.is_ok());
+    let known = store.store.resolve(&name).await.unwrap().unwrap();
+    assert_eq!(known.digests, [registry.name(&format!("team/app@{digest}"))]);
+}
+
+#[tokio::test]
+async fn an_image_keeps_its_digest_though_its_layer_is_here_in_another_compression() {
+    if cannot_run() {
+        return;
+    }
+    let (server, registry) = (Server::start().await, Registry::start(false).await);
+    let forms = [("zstd", Packed::Zstd), ("gzip", Packed::Gzip)];
+    let (store, mut digests) = (Store::new().await, Vec::new());
+    for (tag, packed) in forms {
+        server.push("app", tag, &image_for("amd64", &[layer(&[("file", "text")], packed)]));
+        let (maker, name) = (Store::new().await, registry.name(&format!("app:{tag}")));
+        let source = server.name(&format!("app:{tag}"));
+        maker.pull(&source).await.unwrap();
+        maker.store.tag(&source, &reference(&name)).await.unwrap();
+        digests.push(push(&maker, &name).await.unwrap().0);
+        store.pull(&name).await.unwrap();
+    }
+    assert_ne!(digests[0], digests[1]);
+    let (name, promoted) = (registry.name("app:gzip"), registry.name("released:1"));
+    assert_eq!(push(&store, &name).await.unwrap().0, digests[1]);
+    store.store.tag(&name, &reference(&promoted)).await.unwrap();
+    assert_eq!(push(&store, &promoted).await.unwrap().0, digests[1]);
+}
+
+#[tokio::test]
+async fn somebody_elses_index_that_lists_an_image_is_not_pushed_with_it() {
+    if cannot_run() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let [good, evil] =
+        ["good", "evil"].map(|who| image_for("amd64", &[layer(&[("who", who)], Packed::Gzip)]));
+    server.push("app", "good", &good);
+    server.push("app", "evil", &evil);
+    server.manifest("app", "both", INDEX, &index(&[("s390x", &evil), ("amd64", &good)]));
+    // The same image by another manifest, which comes first.
+    let twin = [&good.manifest[..], b" "].concat();
+    server.manifest("app", "twin", MANIFEST, &twin);
+    for tag in ["twin", "good", "evil", "both"] {
+        store.pull(&server.name(&format!("app:{tag}"))).await.unwrap();
+    }
+    let registry = Registry::start(false).await;
+    let name = registry.name("app:1");
+    store.store.tag(&server.name("app:good"), &reference(&name)).await.unwrap();
+    assert_eq!(push(&store, &name).await.unwrap().0, good.digest());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_that_an_index_lists_again_and_again_is_pushed_once() {
+    if cannot_run() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let built = image_for("amd64", &[layer(&[("a", "x")], Packed::Gzip)]);
+    let list = index(&[("amd64", &built); 20]);
+    server.push("app", "one", &built);
+    server.push("copy", "one", &built);
+    server.manifest("app", "all", INDEX, &list);
+    server.manifest("copy", "all", INDEX, &list);
+    store.pull(&server.name("app:all")).await.unwrap();
+    let name = server.name("copy:all");
+    store.store.tag(&server.name("app:all"), &reference(&name)).await.unwrap();
+    assert_eq!(push(&store, &name).await.unwrap().0, Digest::of(&list));
+    assert_eq!(server.asked(&format!("copy/blobs/{}", built.id())), 1);
+}
+
+/// Passes on to a registry, and cuts the first `cuts` connections that have brought as many bytes.
+async fn cutting(to: u16, cuts: usize, bytes: usize) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let left = Arc::new(AtomicUsize::new(cuts));
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let left = Arc::clone(&left);
+            tokio::spawn(async move {
+                let registry = TcpStream::connect(("127.0.0.1", to)).await.unwrap();
+                let (mut from, mut back) = client.into_split();
+                let (mut answers, mut on) = registry.into_split();
+                let forth = async {
+                    let (mut buffer, mut brought) = (vec![0; 64 << 10], 0);
+                    while let Ok(length @ 1..) = from.read(&mut buffer).await {
+                        brought += length;
+                        let take = |left: usize| left.checked_sub(1);
+                        if brought > bytes
+                            && left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take).is_ok()
+                        {
+                            return;
+                        }
+                        if on.write_all(&buffer[..length]).await.is_err() {
+                            return;
+                        }
+                    }
+                };
+                tokio::select! {
+                    () = forth => {}
+                    _ = tokio::io::copy(&mut answers, &mut back) => {}
+                }
+            });
+        }
+    });
+    port
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broken_upload_goes_on() {
+    if cannot_run() {
+        return;
+    }
+    let (registry, store) = (Registry::start(false).await, Store::new().await);
+    let port = cutting(registry.port, 3, 1 << 20).await;
+    let name = format!("localhost:{port}/app:1");
+    let image = imported(&store, &name).await;
+    push(&store, &name).await.unwrap();
+    assert_eq!(Store::new().await.pull(&registry.name("app:1")).await.unwrap().id, image.id);
+}
+
+/// Passes on to a registry, but for requests with more than so many bytes.
+async fn narrow(to: u16, most: usize) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let registry = TcpStream::connect(("127.0.0.1", to)).await.unwrap();
+                let (mut from, mut back) = client.into_split();
+                let (mut answers, mut on) = registry.into_split();
+                let answering = tokio::spawn(async move {
+                    let _ = tokio::io::copy(&mut answers, &mut back).await;
+                    back
+                });
+                let mut buffer = vec![0; 64 << 10];
+                while let Ok(length @ 1..) = from.read(&mut buffer).await {
+                    // A request begins with what is read first after an answer.
+                    let head = String::from_utf8_lossy(&buffer[..length.min(2000)]).to_lowercase();
+                    let length_of =
+                        head.lines().find_map(|line| line.strip_prefix("content-length: "));
+                    let is_head = head.starts_with("put /") || head.starts_with("patch /");
+                    if is_head && length_of.unwrap().trim().parse::<usize>().unwrap() > most {
+                        drop(on);
+                        let mut back = answering.await.unwrap();
+                        let refusal = "HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+                        back.write_all(refusal.as_bytes()).await.unwrap();
+                        let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;
+                        return;
+                    }
+                    if on.write_all(&buffer[..length]).await.is_err() {
+                        return;
+                    }
+                }
+            });
+        }
+    });
+    port
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_that_takes_no_large_blob_gets_it_in_parts() {
+    if cannot_run() {
+        return;
+    }
+    let (registry, store) = (Registry::start(false).await, Store::new().await);
+    let name = format!("localhost:{}/app:1", narrow(registry.port, 1 << 20).await);
+    let image = imported(&store, &name).await;
+    push(&store, &name).await.unwrap();
+    assert_eq!(Store::new().await.pull(&registry.name("app:1")).await.unwrap().id, image.id);
+}
+
+#[tokio::test]
+async fn what_can_not_be_pushed_says_why() {
+    if no_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let name = server.name("app:1");
+    let error = push(&store, &name).await.unwrap_err();
+    assert!(matches!(error, ImageError::NotHere(_)), "{error}");
+    let image = imported(&store, &name).await;
+    let pinned = format!("{}@{}", server.name("app"), image.manifest_digest);
+    let error = push(&store, &pinned).await.unwrap_err();
+    assert!(matches!(error, ImageError::PushDigest(_)), "{error}");
+    server.access(Access::Basic);
+    let error = push(&store, &name).await.unwrap_err();
+    assert!(matches!(error, ImageError::Registry(RegistryError::Denied { .. })), "{error}");
+}

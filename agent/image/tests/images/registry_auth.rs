@@ -1,0 +1,108 @@
+//! Debian's `docker-registry` over TLS, for those alone who log in: by a password, and by a token service.
+
+use std::fs;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
+use serde_json::{Value, json};
+use shoal_image::{Credentials, ImportOptions, Logins};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+
+use crate::image_fixtures::tar;
+use crate::real_registry::{Registry, cannot_run};
+use crate::{Store, reference};
+
+/// `ann` with `pass`, by bcrypt.
+const USERS: &str = "ann:$2b$05$abcdefghijklmnopqrstuuZFBUbfXoM8LFiPx8LYlO/sXZB/Cwk3K\n";
+
+/// Ann pushes and pulls; nobody does without her password, and no error has a password in it.
+async fn lets_ann_alone_in(registry: &Registry) {
+    let ann = |password: &str| {
+        let (username, password) = ("ann".to_owned(), password.to_owned());
+        Logins::from_iter([(registry.host(), Credentials::Password { username, password })])
+    };
+    let name = registry.name("app:1");
+    let (own, other) =
+        (Store::with(registry.trusted()).await, Store::with(registry.trusted()).await);
+    let archive = tar(&[("a", "x")]);
+    let image = own.store.import(&archive[..], ImportOptions::new(reference(&name))).await.unwrap();
+    let push = async |logins: &Logins| own.store.push(&reference(&name), logins, |_| ()).await;
+    push(&ann("pass")).await.unwrap();
+    for stranger in [Logins::default(), ann("mistyped")] {
+        let refused = [push(&stranger).await.err(), other.pull_as(&name, &stranger).await.err()];
+        for words in refused.map(|error| error.expect("it is refused").to_string()) {
+            assert!(words.contains("login") && !words.contains("mistyped"), "{words}");
+        }
+    }
+    assert_eq!(other.pull_as(&name, &ann("pass")).await.unwrap().id, image.id);
+}
+
+#[tokio::test]
+async fn a_password_lets_in() {
+    if cannot_run() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let users = folder.path().join("users");
+    fs::write(&users, USERS).unwrap();
+    let auth = format!("{{htpasswd: {{realm: test, path: {}}}}}", users.display());
+    lets_ann_alone_in(&Registry::start_for(&auth).await).await;
+}
+
+/// A token for all of `app`, signed with the key of a certificate that it names (distribution, "Token Authentication
+/// Implementation"; RFC 7515).
+fn token(signer: &rcgen::CertifiedKey<rcgen::KeyPair>) -> String {
+    let part = |value: Value| URL_SAFE_NO_PAD.encode(value.to_string());
+    let header = json!({"typ": "JWT", "alg": "ES256", "x5c": [STANDARD.encode(signer.cert.der())]});
+    let now = jiff::Timestamp::now().as_second();
+    let access = json!([{"type": "repository", "name": "app", "actions": ["pull", "push"]}]);
+    let claims = json!({"iss": "test", "sub": "ann", "aud": "registry", "nbf": now - 60, "exp": now + 600, "access": access});
+    let signed = format!("{}.{}", part(header), part(claims));
+    let (random, key) = (SystemRandom::new(), signer.signing_key.serialize_der());
+    let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &key, &random).unwrap();
+    let signature = key.sign(&random, signed.as_bytes()).unwrap();
+    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+}
+
+/// Gives the token to Ann.
+async fn serve(listener: TcpListener, token: String) {
+    let ann = format!("Basic {}", STANDARD.encode("ann:pass"));
+    while let Ok((client, _)) = listener.accept().await {
+        let (mut lines, mut is_ann) = (BufReader::new(client).lines(), false);
+        while let Some(line) =
+            lines.next_line().await.ok().flatten().filter(|line| !line.is_empty())
+        {
+            is_ann |= line.ends_with(&ann);
+        }
+        let (status, body) = match is_ann {
+            true => ("200 OK", json!({"token": token}).to_string()),
+            false => ("401 Unauthorized", String::new()),
+        };
+        let head =
+            format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}", body.len());
+        // Who has gone is told nothing.
+        let _ = lines.get_mut().write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_token_service_lets_in() {
+    if cannot_run() {
+        return;
+    }
+    let signer = rcgen::generate_simple_self_signed(["tokens".to_owned()]).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let certificate = folder.path().join("tokens.crt");
+    fs::write(&certificate, signer.cert.pem()).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let auth = format!(
+        "{{token: {{realm: 'http://localhost:{}/token', service: registry, issuer: test, rootcertbundle: {}}}}}",
+        listener.local_addr().unwrap().port(),
+        certificate.display()
+    );
+    tokio::spawn(serve(listener, token(&signer)));
+    lets_ann_alone_in(&Registry::start_for(&auth).await).await;
+}

@@ -1,0 +1,98 @@
+//! Images that need a signature are taken with one, and not without.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
+use serde_json::json;
+use shoal_image::{Digest, ImageError, PublicKey, RegistryConfig};
+
+use crate::image_fixtures::{Built, MANIFEST, Packed, image, layer};
+use crate::mock_registry::Server;
+use crate::peer_fixture::Network;
+use crate::{Store, no_root, reference};
+
+/// A key pair, with the public key as cosign would read it.
+fn key() -> (EcdsaKeyPair, PublicKey) {
+    let random = SystemRandom::new();
+    let pair = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &random).unwrap();
+    let pair =
+        EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pair.as_ref(), &random).unwrap();
+    let head = BASE64.decode("MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgA=").unwrap();
+    let whole = BASE64.encode([&head, pair.public_key().as_ref()].concat());
+    let pem = format!("-----BEGIN PUBLIC KEY-----\n{whole}\n-----END PUBLIC KEY-----\n");
+    (pair, PublicKey::read(pem.as_bytes()).unwrap())
+}
+
+/// Puts a signature of an image into the registry, as cosign does.
+fn sign(server: &Server, built: &Built, key: &EcdsaKeyPair) {
+    let digest = built.digest();
+    let signed = json!({"critical": {"image": {"docker-manifest-digest": digest.as_str()}}});
+    let signed = signed.to_string().into_bytes();
+    let signature = key.sign(&SystemRandom::new(), &signed).unwrap();
+    let blob = Digest::of(&signed);
+    server.put(&format!("app/blobs/{blob}"), "application/octet-stream", &signed);
+    let manifest = json!({"schemaVersion": 2, "mediaType": MANIFEST, "layers": [{
+        "mediaType": "application/vnd.dev.cosign.simplesigning.v1+json",
+        "digest": blob.as_str(),
+        "size": signed.len(),
+        "annotations": {"dev.cosignproject.cosign/signature": BASE64.encode(signature.as_ref())},
+    }]});
+    let tag = format!("{}.sig", digest.as_str().replace(':', "-"));
+    server.manifest("app", &tag, MANIFEST, manifest.to_string().as_bytes());
+}
+
+#[tokio::test]
+async fn an_image_without_the_signature_that_it_needs_is_not_taken() {
+    if no_root() {
+        return;
+    }
+    let (server, (own, public), (other, _)) = (Server::start().await, key(), key());
+    let built = image(&[layer(&[("a", "1")], Packed::Gzip)]);
+    server.push("app", "1", &built);
+    server.push("free", "1", &built);
+    let mut config = RegistryConfig::default();
+    config.signers.push((server.name("app").parse().unwrap(), vec![public]));
+    let store = Store::with(config).await;
+    for signer in [None, Some(&other)] {
+        signer.into_iter().for_each(|key| sign(&server, &built, key));
+        let error = store.pull(&server.name("app:1")).await.unwrap_err();
+        assert!(matches!(error, ImageError::Unsigned { .. }), "{error}");
+        let pinned = server.name(&format!("app@{}", built.digest()));
+        assert!(store.pull(&pinned).await.is_err());
+    }
+    store.settles(0, 0).await;
+    sign(&server, &built, &own);
+    assert_eq!(store.pull(&server.name("app:1")).await.unwrap().id, built.id());
+    assert!(store.pull(&server.name("free:1")).await.is_ok(), "nothing is said of it");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_have_signatures_from_each_other_and_check_them_by_their_own_keys() {
+    if no_root() {
+        return;
+    }
+    let (server, (own, public), (_, other)) = (Server::start().await, key(), key());
+    let network = Network::new();
+    let built = image(&[layer(&[("a", "1")], Packed::Gzip)]);
+    server.push("app", "1", &built);
+    sign(&server, &built, &own);
+    let needing = |key: &PublicKey| {
+        let mut config = RegistryConfig::default();
+        config.signers.push((server.name("app").parse().unwrap(), vec![key.clone()]));
+        config
+    };
+    let first = network.node_with(1, needing(&public)).await;
+    let second = network.node_with(2, needing(&public)).await;
+    let stranger = network.node_with(3, needing(&other)).await;
+    let name = reference(&server.name(&format!("app@{}", built.digest())));
+    first.pull(&name).await.unwrap();
+    network.tell(&first, &[built.digest()]);
+    let address = server.address;
+    drop(server);
+    let is_away = || std::net::TcpStream::connect(address).is_err();
+    crate::wait(is_away, || "the server does not stop".to_owned()).await;
+    assert_eq!(second.pull(&name).await.unwrap(), built.id());
+    let refused = stranger.pull(&name).await.unwrap_err();
+    assert!(matches!(refused, ImageError::NoSignature { .. }), "{refused}");
+}

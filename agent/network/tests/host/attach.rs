@@ -1,0 +1,62 @@
+//! A container's interfaces work from the moment that it has them.
+
+use std::net::{Ipv4Addr, UdpSocket};
+use std::sync::mpsc::channel;
+
+use futures_util::future::join_all;
+use shoal_network::{AttachRequest, Desired, FirewallKind, InterfaceSettings};
+
+use crate::fixture::{self, network};
+
+pub(crate) fn the_first_packet_is_not_lost() {
+    const ROUNDS: u8 = 20;
+    const AT_ONCE: u8 = 8;
+    let dir = tempfile::tempdir().unwrap();
+    let server = UdpSocket::bind("0.0.0.0:7000").unwrap();
+    fixture::block_on(async {
+        let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
+        engine.apply(&Desired { networks: vec![network()], ..Desired::default() }).await.unwrap();
+        let attach_and_send = async |address: Ipv4Addr| {
+            let (go, gone) = channel();
+            let container = fixture::namespace(move || {
+                let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+                for () in gone {
+                    socket.send_to(b"first", (network().gateway, 7000)).unwrap();
+                }
+            });
+            // Else it would ask for its gateway again, after a second.
+            let once = ("net.ipv4.neigh.IFNAME.mcast_solicit".to_owned(), "1".to_owned());
+            let settings = InterfaceSettings { sysctls: vec![once], ..Default::default() };
+            let request = AttachRequest { network: network(), address, mtu: None, settings };
+            engine.attach(&address.to_string(), &container, &[request]).await.unwrap();
+            go.send(()).unwrap();
+        };
+        for round in 1..=ROUNDS {
+            let addresses = (1..=AT_ONCE).map(|one| Ipv4Addr::new(10, 64, round, one));
+            join_all(addresses.map(&attach_and_send)).await;
+            for _ in 0..AT_ONCE {
+                assert!(fixture::receive(&server).is_ok(), "one is lost in round {round}");
+            }
+        }
+        engine.remove_all().await.unwrap();
+    });
+}
+
+pub(crate) fn none_comes_before_its_networks_rules() {
+    let dir = tempfile::tempdir().unwrap();
+    fixture::block_on(async {
+        let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
+        let desired = Desired { networks: vec![network()], ..Desired::default() };
+        engine.apply(&desired).await.unwrap();
+        engine.apply(&Desired::default()).await.unwrap();
+        let container = fixture::idle();
+        let mut attached =
+            Box::pin(fixture::attach(&engine, "one", &container, Ipv4Addr::new(10, 64, 0, 9)));
+        let early = tokio::time::timeout(std::time::Duration::from_secs(1), &mut attached).await;
+        assert!(early.is_err(), "it has an interface without rules");
+        engine.apply(&desired).await.unwrap();
+        attached.await;
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
+}

@@ -1,0 +1,68 @@
+//! One container fills the kernel's table of connections, and others get new ones all the same.
+
+use std::fs;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::sync::mpsc::channel;
+
+use shoal_network::Desired;
+
+use crate::fixture::{
+    self, FIREWALLS, attach, idle, namespace, neighbour, network, reaches, until,
+};
+
+const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
+const GREEDY: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
+const HONEST: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
+const TABLE: &str = "/proc/sys/net/netfilter/nf_conntrack";
+
+fn number(name: &str) -> usize {
+    fs::read_to_string(format!("{TABLE}_{name}")).unwrap().trim().parse().unwrap()
+}
+
+/// Each datagram is a connection of its own.
+fn flood(count: usize) {
+    let ports = 1..=u16::MAX;
+    for _ in 0..=count / ports.len() {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+        for port in ports.clone() {
+            // What is refused, or finds no room, is so be it.
+            let _ = socket.send_to(&[], (OUTSIDE, port));
+        }
+    }
+}
+
+pub(crate) fn who_has_most_connections_gets_no_new_ones_while_others_do() {
+    let _outside = neighbour("up0", "192.0.2");
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine
+                .apply(&Desired { networks: vec![network()], ..Desired::default() })
+                .await
+                .unwrap();
+            fs::write(format!("{TABLE}_udp_timeout"), "30").unwrap();
+            let (ask, asked) = channel();
+            let (tell, told) = channel();
+            let greedy = namespace(move || {
+                for count in asked {
+                    flood(count);
+                    tell.send(()).unwrap();
+                }
+            });
+            let honest = idle();
+            attach(&engine, "greedy", &greedy, GREEDY).await;
+            attach(&engine, "honest", &honest, HONEST).await;
+            let outside = OUTSIDE.to_string();
+            assert!(reaches(&greedy, &outside) && reaches(&honest, &outside));
+            ask.send(number("max") / 8 * 7).unwrap();
+            tokio::task::spawn_blocking(move || told.recv().unwrap()).await.unwrap();
+            let both = || [reaches(&greedy, &outside), reaches(&honest, &outside)];
+            until(&format!("{kind}: it is bounded"), both, |both| *both == [false, true]).await;
+            until(&format!("{kind}: there is room again"), both, |both| *both == [true; 2]).await;
+            engine.detach("greedy").await.unwrap();
+            engine.detach("honest").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}

@@ -1,0 +1,163 @@
+//! One container asks for names without end, and others are answered all the same.
+
+use std::fs::{self, Permissions};
+use std::io::Write;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::channel;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use shoal_network::{Attachment, Container, Desired, Engine};
+
+use crate::fixture::{self, FIREWALLS, attach, namespace, network};
+
+const GREEDY: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
+const HONEST: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
+/// Of each kind of names.
+const QUESTIONS: u16 = 30;
+/// As the C library has it (resolv.conf(5)).
+const PATIENCE: Duration = Duration::from_secs(5);
+/// From one socket of a flood's.
+const ROUND: u16 = 1000;
+/// Connections that a flood has open.
+const MOST: usize = 500;
+
+fn server() -> SocketAddr {
+    (network().gateway, 53).into()
+}
+
+/// For an address (RFC 1035, section 4.1).
+fn question(id: u16, name: &str) -> Vec<u8> {
+    let mut packet = id.to_be_bytes().to_vec();
+    packet.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
+    for label in name.split('.') {
+        packet.push(label.len() as u8);
+        packet.extend(label.as_bytes());
+    }
+    packet.extend([0, 0, 1, 0, 1]);
+    packet
+}
+
+/// Answers every question of the rest of the world's, on the node itself.
+fn resolve() {
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 53)).unwrap();
+    let mut packet = [0; 512];
+    loop {
+        let Ok((length, asker)) = socket.recv_from(&mut packet) else { continue };
+        // The same, as a response.
+        packet[2] |= 0x80;
+        // Who has gone does not listen.
+        let _ = socket.send_to(&packet[..length], asker);
+    }
+}
+
+/// Each from a port of its own, as programs do; returns how long the slowest took.
+fn ask(name: impl Fn(u16) -> String) -> Duration {
+    let mut slowest = Duration::ZERO;
+    for id in 0..QUESTIONS {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        let (name, begin) = (name(id), Instant::now());
+        socket.send_to(&question(id, &name), server()).unwrap();
+        let mut answer = [0; 512];
+        let (length, _) =
+            socket.recv_from(&mut answer).unwrap_or_else(|_| panic!("{name} is lost"));
+        assert_eq!((length > 12, answer[3] & 0x0f), (true, 0), "{name} can't be told");
+        slowest = slowest.max(begin.elapsed());
+    }
+    slowest
+}
+
+fn flood_with_questions(stop: &AtomicBool) {
+    while !stop.load(Ordering::Relaxed) {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+        for id in 0..ROUND {
+            let name = if id % 2 == 0 { "honest".to_owned() } else { format!("g{id}.example.com") };
+            let _ = socket.send_to(&question(id, &name), server());
+        }
+    }
+}
+
+fn flood_with_connections(stop: &AtomicBool) {
+    let mut open = Vec::new();
+    while !stop.load(Ordering::Relaxed) {
+        if let Ok(mut connection) = TcpStream::connect_timeout(&server(), PATIENCE) {
+            let question = question(7, "honest");
+            let _ = connection.write_all(&(question.len() as u16).to_be_bytes());
+            let _ = connection.write_all(&question);
+            open.push(connection);
+        }
+        if open.len() >= MOST {
+            open.clear();
+        }
+    }
+}
+
+/// Two containers, each with a name.
+async fn apply(engine: &Engine) {
+    let container = |name: &str, address| Container {
+        id: format!("{name}-id"),
+        names: vec![name.to_owned()],
+        service: String::new(),
+        dns: Vec::new(),
+        links: Default::default(),
+        attachments: vec![Attachment { network: network().id, address, aliases: Vec::new() }],
+    };
+    let containers = vec![container("greedy", GREEDY), container("honest", HONEST)];
+    let desired = Desired { networks: vec![network()], containers, ..Desired::default() };
+    engine.apply(&desired).await.unwrap();
+}
+
+pub(crate) fn who_asks_without_end_keeps_nobody_waiting() {
+    thread::spawn(resolve);
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        // The proxy is another user.
+        fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
+        fs::write(dir.path().join("resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            apply(&engine).await;
+            for flood in [flood_with_questions, flood_with_connections] {
+                let stop = Arc::new(AtomicBool::new(false));
+                let (begin, begun) = channel::<()>();
+                let (tell, told) = channel();
+                let until = Arc::clone(&stop);
+                let greedy = namespace(move || {
+                    begun.recv().unwrap();
+                    thread::scope(|scope| {
+                        [(); 2].map(|()| scope.spawn(|| flood(&until))).map(drop)
+                    });
+                });
+                let (ask_now, asked) = channel::<()>();
+                let honest = namespace(move || {
+                    asked.recv().unwrap();
+                    let own = ask(|_| "greedy".to_owned());
+                    tell.send([own, ask(|id| format!("h{id}.example.com"))]).unwrap();
+                });
+                attach_both(&engine, &greedy, &honest).await;
+                begin.send(()).unwrap();
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                ask_now.send(()).unwrap();
+                let slowest = tokio::task::spawn_blocking(move || told.recv()).await.unwrap();
+                stop.store(true, Ordering::Relaxed);
+                println!("{kind}: {slowest:?}");
+                let slowest = slowest.expect("a question is lost");
+                assert!(slowest.iter().all(|time| *time < PATIENCE / 2), "{kind}: {slowest:?}");
+                for id in ["greedy-id", "honest-id"] {
+                    engine.detach(id).await.unwrap();
+                }
+            }
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+async fn attach_both(engine: &Engine, greedy: &Path, honest: &Path) {
+    attach(engine, "greedy-id", greedy, GREEDY).await;
+    attach(engine, "honest-id", honest, HONEST).await;
+}

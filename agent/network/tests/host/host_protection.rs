@@ -1,0 +1,591 @@
+//! What the engine keeps of its host: others' packets get no further than before, and what somebody takes away of its
+//! own is made anew.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::{Ipv4Addr, UdpSocket};
+
+use nix::sys::socket::setsockopt;
+use nix::{libc, setsockopt_impl, sockopt_impl};
+use shoal_network::{
+    AttachRequest, Attachment, Container, Desired, Endpoint, Engine, FirewallKind,
+    InterfaceSettings, Network, Overlay, Peer, PortMode, Protocol, PublishedPort, Service,
+    hardware_address,
+};
+
+use crate::fixture::{self, FIREWALLS, attach, idle, neighbour, network, reaches, run, until};
+
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
+const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
+
+sockopt_impl!(IpOptions, SetOnly, libc::IPPROTO_IP, libc::IP_OPTIONS, u32);
+
+pub(crate) fn desired() -> Desired {
+    let place = Attachment { network: "net".to_owned(), address: ADDRESS, aliases: Vec::new() };
+    let container = Container {
+        id: "one".to_owned(),
+        names: vec!["one".to_owned()],
+        service: String::new(),
+        dns: Vec::new(),
+        links: Default::default(),
+        attachments: vec![place],
+    };
+    Desired { networks: vec![network()], containers: vec![container], ..Desired::default() }
+}
+
+/// An engine with one container, on a host that forwards nothing.
+async fn with_container(
+    kind: FirewallKind,
+    state: &std::path::Path,
+) -> (Engine, std::path::PathBuf) {
+    fs::write(FORWARDING, "0").unwrap();
+    let engine = fixture::engine(kind, state).await;
+    engine.apply(&desired()).await.unwrap();
+    let container = idle();
+    attach(&engine, "one", &container, ADDRESS).await;
+    (engine, container)
+}
+
+pub(crate) fn strangers_get_no_further_than_before() {
+    let outside = neighbour("up0", "192.0.2");
+    let behind = neighbour("up1", "198.51.100");
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        let later = format!("later{}", u8::from(kind == FirewallKind::Iptables));
+        fixture::block_on(async {
+            let (engine, container) = with_container(kind, dir.path()).await;
+            let pass = || {
+                let pairs = [(&outside, "198.51.100.2"), (&behind, "192.0.2.2")];
+                pairs.map(|(from, to)| reaches(from, to))
+            };
+            assert!(reaches(&container, "192.0.2.2") && reaches(&container, "198.51.100.2"));
+            assert_eq!(pass(), [false; 2], "{kind}");
+            // Another engine's containers come after this one has turned routing on.
+            let theirs = neighbour(&later, "203.0.113");
+            assert!(reaches(&theirs, "192.0.2.2") && reaches(&outside, "203.0.113.2"), "{kind}");
+            run("ip", &["link", "delete", &later]);
+            engine.detach("one").await.unwrap();
+            engine.apply(&Desired::default()).await.unwrap();
+            assert_eq!(pass(), [false; 2], "{kind}, without a network");
+            engine.remove_all().await.unwrap();
+            // Who has it on is a router, and stays one.
+            fs::write(FORWARDING, "1").unwrap();
+            engine.apply(&desired()).await.unwrap();
+            assert_eq!(pass(), [true; 2], "{kind}, on a router");
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn no_neighbour_sends_as_a_container() {
+    let outside = neighbour("up0", "192.0.2");
+    fixture::run_in(&outside, "ip", &["address", "add", "10.64.0.7/32", "dev", "up0"]);
+    for device in ["all", "up0"] {
+        fs::write(format!("/proc/sys/net/ipv4/conf/{device}/rp_filter"), "0").unwrap();
+    }
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let (engine, container) = with_container(kind, dir.path()).await;
+            let answers = || reaches(&container, "192.0.2.2");
+            until("all know each other's hardware addresses", answers, |answers| *answers).await;
+            let server = fixture::on(&container, || UdpSocket::bind((ADDRESS, 7000)).unwrap());
+            let forger = fixture::on(&outside, || UdpSocket::bind("10.64.0.7:0").unwrap());
+            forger.send_to(b"forged", (ADDRESS, 7000)).unwrap();
+            UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"node's", (ADDRESS, 7000)).unwrap();
+            assert_eq!(fixture::receive(&server).unwrap().0, b"node's", "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn nobody_stays_on_a_network_that_has_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    fixture::block_on(async {
+        let (engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
+        assert!(reaches(&container, "10.64.0.1"));
+        let next = Network { id: "next".to_owned(), ..network() };
+        engine.apply(&Desired { networks: vec![next], ..Desired::default() }).await.unwrap();
+        assert!(!reaches(&container, "10.64.0.1"), "it has the same addresses");
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
+}
+
+pub(crate) fn who_has_the_overlays_port_reads_nothing() {
+    let other = neighbour("up0", "192.0.2");
+    let (own, peer) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
+    let peers = [(peer, Peer { port: 2377, is_silent: false })].into();
+    let overlay = Overlay { own, peers, routes: Default::default() };
+    let desired = Desired { overlay: Some(overlay), ..desired() };
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let login = || UdpSocket::bind("0.0.0.0:2377");
+            let login = until("the port is free", login, Result::is_ok).await.unwrap();
+            let engine = fixture::engine(kind, dir.path()).await;
+            assert!(engine.apply(&desired).await.unwrap().overlay.is_some(), "{kind}");
+            let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            node.send_to(b"secret", (own, 2377)).unwrap();
+            assert!(reaches(&other, "192.0.2.1"), "it has come by now");
+            login.set_nonblocking(true).unwrap();
+            assert!(login.recv(&mut [0; 8]).is_err(), "{kind}");
+            drop(login);
+            let rules = || run("sh", &["-c", "nft list ruleset; iptables-save -t filter"]);
+            let is_heard = |rules: &String| {
+                rules.contains("@peers accept") || rules.contains("NODES -s 192.0.2.2")
+            };
+            until(&format!("{kind}: other nodes are heard"), rules, is_heard).await;
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// A datagram to the container as another node wraps it (RFC 7348).
+fn wrapped(from: Ipv4Addr, port: u16) -> Vec<u8> {
+    wrapped_by(PEER, 0x0800, &fixture::packet(from, ADDRESS, [0, 0], &datagram(port)))
+}
+
+/// Empty, and without a checksum.
+fn datagram(port: u16) -> Vec<u8> {
+    [[0, 1], port.to_be_bytes(), [0, 8], [0, 0]].concat()
+}
+
+/// A packet of an `EtherType`, in the name of that node.
+fn wrapped_by(node: Ipv4Addr, kind: u16, packet: &[u8]) -> Vec<u8> {
+    let [own, peer] = [NODE, node].map(hardware_address);
+    [&[8, 0, 0, 0, 0, 9, 0x49, 0][..], &own, &peer, &kind.to_be_bytes(), packet].concat()
+}
+
+const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+const PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
+const THIRD: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 3);
+/// A container on the second.
+const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 77);
+
+/// With that other node, and a published port that leads to the container's UDP port 53.
+fn with_peer() -> Desired {
+    let peers = [(PEER, Peer { port: 2377, is_silent: false })].into();
+    let overlay = Overlay { own: NODE, peers, routes: [(ELSEWHERE, PEER)].into() };
+    let port = PublishedPort {
+        protocol: Protocol::Udp,
+        target: 53,
+        published: 5300,
+        host_ip: None,
+        mode: PortMode::Ingress,
+        proxy_protocol: false,
+    };
+    let name = "names".to_owned();
+    let service = Service { id: name.clone(), name, ports: vec![port], ..Service::default() };
+    let mut desired = Desired { overlay: Some(overlay), services: vec![service], ..desired() };
+    desired.containers[0].service = "names".to_owned();
+    desired
+}
+
+pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
+    let other = neighbour("up0", "192.0.2");
+    let (desired, stranger) = (with_peer(), Ipv4Addr::new(10, 99, 0, 7));
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let (engine, container) = with_container(kind, dir.path()).await;
+            engine.apply(&desired).await.unwrap();
+            let open =
+                |port| fixture::on(&container, move || UdpSocket::bind((ADDRESS, port)).unwrap());
+            let (published, private) = (open(53), open(5432));
+            let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            for (from, port) in [(stranger, 5432), (stranger, 53)] {
+                node.send_to(&wrapped(from, port), (NODE, 2377)).unwrap();
+            }
+            assert_eq!(fixture::receive(&published).unwrap().1.ip(), stranger, "{kind}");
+            // What a container there has made of a datagram to another port, by its checksum.
+            let forger = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            setsockopt(&forger, IpOptions, &u32::from_ne_bytes([1, 1, 1, 0])).unwrap();
+            forger.send_to(&wrapped(PEER, 5432), (NODE, 2377)).unwrap();
+            for from in [ELSEWHERE, PEER] {
+                node.send_to(&wrapped(from, 5432), (NODE, 2377)).unwrap();
+                assert_eq!(fixture::receive(&private).unwrap().1.ip(), from, "{kind}");
+            }
+
+            // A network that comes to this node has its routes before its rules.
+            let way = format!(
+                "ip route add {stranger} $(ip -o route get {ELSEWHERE} | grep -o 'via [^ ]* dev [^ ]*') onlink"
+            );
+            run("sh", &["-c", &way]);
+            let there = fixture::on(&other, || UdpSocket::bind((PEER, 2377)).unwrap());
+            for to in [stranger, ELSEWHERE] {
+                private.send_to(&[], (to, 80)).unwrap();
+            }
+            let inner =
+                std::iter::repeat_with(|| fixture::receive(&there).unwrap().0[38..42].to_vec());
+            let mut inner = inner.filter(|to| to[0] == 10);
+            assert_eq!(inner.next().unwrap(), ELSEWHERE.octets(), "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// Another node's flows outlive the containers here that have begun them.
+pub(crate) fn no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to() {
+    let other = neighbour("up0", "192.0.2");
+    for (kind, is_loopback) in FIREWALLS.into_iter().zip([true, false]) {
+        let mut desired = with_peer();
+        let port = &mut desired.services[0].ports[0];
+        port.host_ip = is_loopback.then_some(Ipv4Addr::LOCALHOST.into());
+        port.proxy_protocol = !is_loopback;
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let (engine, container) = with_container(kind, dir.path()).await;
+            engine.apply(&desired).await.unwrap();
+            let served = fixture::on(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
+            let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            for from in [Ipv4Addr::new(10, 99, 0, 7), PEER] {
+                node.send_to(&wrapped(from, 53), (NODE, 2377)).unwrap();
+            }
+            assert_eq!(fixture::receive(&served).unwrap().1.ip(), PEER, "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// Its proxy leads to an address for whoever had that before.
+pub(crate) fn a_silent_node_reaches_no_other_service_at_an_endpoints_address() {
+    let other = neighbour("up0", "192.0.2");
+    let last = Ipv4Addr::new(10, 64, 0, 78);
+    let state = |is_silent, id: &str| {
+        let mut desired = with_peer();
+        let Overlay { peers, routes, .. } = desired.overlay.as_mut().unwrap();
+        peers.insert(THIRD, peers[&PEER]);
+        peers.insert(PEER, Peer { port: 2377, is_silent });
+        routes.insert(last, THIRD);
+        id.clone_into(&mut desired.containers[0].service);
+        let addresses = [(network().id, ADDRESS)].into();
+        let endpoint = (id == "names").then(|| Endpoint { addresses, ..Endpoint::default() });
+        desired.services[0].endpoints.extend(endpoint);
+        desired
+    };
+    for (kind, first) in FIREWALLS.into_iter().zip([7000, 7100]) {
+        let dir = tempfile::tempdir().unwrap();
+        let (container, node) =
+            (idle(), fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap()));
+        let is_let_in = |port| {
+            let served = fixture::on(&container, move || UdpSocket::bind((ADDRESS, port)).unwrap());
+            let packet = |from| fixture::packet(from, ADDRESS, [0, 0], &datagram(port));
+            for (by, from) in [(PEER, PEER), (PEER, ELSEWHERE), (THIRD, last)] {
+                node.send_to(&wrapped_by(by, 0x0800, &packet(from)), (NODE, 2377)).unwrap();
+            }
+            fixture::receive(&served).unwrap().1.ip() != last
+        };
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&state(false, "names")).await.unwrap();
+            attach(&engine, "one", &container, ADDRESS).await;
+            engine.apply(&state(true, "names")).await.unwrap();
+            assert!(is_let_in(first), "{kind}");
+            engine.apply(&state(true, "next")).await.unwrap();
+            assert!(!is_let_in(first + 1), "{kind}");
+        });
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&state(true, "next")).await.unwrap();
+            assert!(!is_let_in(first + 2), "{kind}, by the next engine");
+            engine.apply(&state(false, "next")).await.unwrap();
+            assert!(is_let_in(first + 3), "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// Its sockets may live on in another container.
+pub(crate) fn no_flow_is_left_of_what_a_container_sends_at_its_end() {
+    let _outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    let flows = || {
+        let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+        flows.matches(&format!("src={ADDRESS} dst={PEER} ")).count()
+    };
+    fixture::block_on(async {
+        let (engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
+        engine.settled();
+        let socket = fixture::on(&container, || UdpSocket::bind("0.0.0.0:5353").unwrap());
+        assert!(reaches(&container, "192.0.2.2"));
+        // The managers have taken it away while it runs.
+        engine.apply(&Desired { containers: Vec::new(), ..desired() }).await.unwrap();
+        until("its flows are forgotten", flows, |count| *count == 0).await;
+        socket.send_to(&[], (PEER, 7000)).unwrap();
+        engine.detach("one").await.unwrap();
+        let _ = socket.send_to(&[], (PEER, 7001));
+        let all = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+        assert!(!all.contains("dport=7001 "), "{all}");
+        until("the later one is too", flows, |count| *count == 0).await;
+        engine.remove_all().await.unwrap();
+    });
+}
+
+pub(crate) fn flows_end_with_a_container_that_the_next_engine_is_not_told_of() {
+    let _outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    let has_flow = || {
+        let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+        flows.contains(&format!("src={ADDRESS} dst={PEER} "))
+    };
+    fixture::block_on(async {
+        let (_engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
+        assert!(reaches(&container, "192.0.2.2") && has_flow());
+    });
+    for (id, stays) in [("one", true), ("next", false)] {
+        fixture::block_on(async {
+            let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
+            let mut desired = desired();
+            engine.apply(&Desired { containers: Vec::new(), ..desired.clone() }).await.unwrap();
+            id.clone_into(&mut desired.containers[0].id);
+            engine.apply(&desired).await.unwrap();
+            assert_eq!(has_flow(), stays, "{id}");
+            if !stays {
+                engine.detach("one").await.unwrap();
+                engine.remove_all().await.unwrap();
+            }
+        });
+    }
+}
+
+/// By a first packet under the address of a host that he wants to reach, or of this one: his answers would pass every firewall.
+pub(crate) fn no_node_chooses_whom_it_answers() {
+    let other = neighbour("up0", "192.0.2");
+    let private = neighbour("up1", "198.51.100");
+    let (hidden, client) = (Ipv4Addr::new(198, 51, 100, 2), Ipv4Addr::new(10, 99, 0, 7));
+    let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
+    let desired = Desired { networks: vec![dual.clone()], ..with_peer() };
+    let four = |node, from, to| {
+        wrapped_by(node, 0x0800, &fixture::packet(from, to, [0, 0], &datagram(53)))
+    };
+    let six = |from, to| {
+        let [from, to] = [from, to].map(|one| dual.second(one).unwrap().octets());
+        let header = [0x60, 0, 0, 0, 0, 8, 17, 64];
+        wrapped_by(PEER, 0x86dd, &[&header[..], &from, &to, &datagram(53)].concat())
+    };
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let (engine, container) = (fixture::engine(kind, dir.path()).await, idle());
+            engine.apply(&desired).await.unwrap();
+            let settings = InterfaceSettings::default();
+            let request =
+                AttachRequest { network: dual.clone(), address: ADDRESS, mtu: None, settings };
+            engine.attach("one", &container, &[request]).await.unwrap();
+            let served = fixture::on(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
+            let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            for packet in [
+                four(Ipv4Addr::UNSPECIFIED, Ipv4Addr::new(198, 51, 100, 3), ADDRESS),
+                four(PEER, PEER, ELSEWHERE),
+                six(dual.gateway, ADDRESS),
+                // These two are right.
+                six(ELSEWHERE, ADDRESS),
+                four(PEER, client, ADDRESS),
+            ] {
+                node.send_to(&packet, (NODE, 2377)).unwrap();
+            }
+            assert_eq!(fixture::receive(&served).unwrap().1.ip(), client, "{kind}");
+            let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+            let flows: Vec<_> = flows
+                .lines()
+                .filter(|flow| {
+                    flow.contains("sport=1 dport=53 ") && !flow.contains(&format!("={hidden} "))
+                })
+                .collect();
+            assert_eq!(flows.len(), 2, "{kind}: {flows:#?}");
+
+            // Nor does he answer in the place of the container that he has begun with.
+            let target = fixture::on(&private, move || UdpSocket::bind((hidden, 1)).unwrap());
+            let answer = fixture::packet(ADDRESS, hidden, [0, 0], &[0, 53, 0, 1, 0, 8, 0, 0]);
+            let ask = four(PEER, hidden, ADDRESS);
+            for packet in [&ask, &wrapped_by(PEER, 0x0800, &answer), &ask] {
+                node.send_to(packet, (NODE, 2377)).unwrap();
+            }
+            (0..2).for_each(|_| drop(fixture::receive(&served).unwrap()));
+            UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"host", (hidden, 1)).unwrap();
+            assert_eq!(fixture::receive(&target).unwrap().0, b"host", "{kind}");
+
+            let host = UdpSocket::bind("0.0.0.0:7000").unwrap();
+            served.set_broadcast(true).unwrap();
+            served.send_to(b"to all", (Ipv4Addr::BROADCAST, 7000)).unwrap();
+            served.send_to(b"to it", (NODE, 7000)).unwrap();
+            assert_eq!(fixture::receive(&host).unwrap().0, b"to it", "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// A container there has it too, and would be told of errors in these packets, with what is in them.
+pub(crate) fn no_address_of_the_nodes_own_network_goes_to_another() {
+    let other = neighbour("up0", "192.0.2");
+    let (subnet, gateway) = ("10.207.0.0/16".parse().unwrap(), Ipv4Addr::new(10, 207, 0, 1));
+    let own = Network { id: Network::OWN.to_owned(), subnet, gateway, ..network() };
+    let address = Ipv4Addr::new(10, 207, 0, 2);
+    let mut desired = with_peer();
+    desired.networks.push(own.clone());
+    desired.containers[0].service.clear();
+    desired.containers[0].attachments[0] =
+        Attachment { network: own.id.clone(), address, aliases: Vec::new() };
+    let addresses = [(network().id, ELSEWHERE)].into();
+    let way_out = Some(network().id);
+    desired.services[0].endpoints = vec![Endpoint { addresses, way_out, ..Endpoint::default() }];
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let (engine, container) = (fixture::engine(kind, dir.path()).await, idle());
+            engine.apply(&desired).await.unwrap();
+            let settings = InterfaceSettings::default();
+            let request = AttachRequest { network: own.clone(), address, mtu: None, settings };
+            engine.attach("one", &container, &[request]).await.unwrap();
+            let node = fixture::on(&other, || UdpSocket::bind((PEER, 2377)).unwrap());
+            let client = fixture::on(&container, || UdpSocket::bind("0.0.0.0:700").unwrap());
+            client.send_to(b"question", (gateway, 5300)).unwrap();
+            let mut all = std::iter::repeat_with(|| fixture::receive(&node).unwrap().0);
+            let frame = all.find(|frame| frame.ends_with(b"question")).unwrap();
+            // Behind the headers of VXLAN and Ethernet.
+            let packet = &frame[8 + 14..];
+            let port = u16::from_be_bytes([packet[20], packet[21]]);
+            assert!(packet[12..16] == NODE.octets() && port >= 32768, "{kind}: {packet:?}");
+
+            let [high, low] = port.to_be_bytes();
+            let answer =
+                fixture::packet(ELSEWHERE, NODE, [0, 0], &[0, 53, high, low, 0, 9, 0, 0, b'a']);
+            node.send_to(&wrapped_by(PEER, 0x0800, &answer), (NODE, 2377)).unwrap();
+            assert_eq!(fixture::receive(&client).unwrap().0, b"a", "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// Not with the one here that has the same address on this node's own network.
+pub(crate) fn flows_from_other_nodes_end_with_their_own_containers() {
+    let other = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    let (subnet, gateway) = ("10.207.0.0/16".parse().unwrap(), Ipv4Addr::new(10, 207, 0, 1));
+    let twin = Ipv4Addr::new(10, 207, 0, 2);
+    let mut desired = with_peer();
+    desired.networks.push(Network { id: Network::OWN.to_owned(), subnet, gateway, ..network() });
+    let mut second = Container { id: "twin".to_owned(), ..desired.containers[0].clone() };
+    second.attachments[0].network = Network::OWN.to_owned();
+    second.attachments[0].address = twin;
+    desired.containers.push(second);
+    fixture::block_on(async {
+        let (engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
+        engine.apply(&desired).await.unwrap();
+        let served = fixture::on(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
+        let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+        for from in [ELSEWHERE, twin] {
+            node.send_to(&wrapped(from, 53), (NODE, 2377)).unwrap();
+            fixture::receive(&served).unwrap();
+        }
+        // The twin ends, and the next one here has the address that was elsewhere.
+        desired.containers[1].attachments[0].network = network().id;
+        desired.containers[1].attachments[0].address = ELSEWHERE;
+        desired.overlay.as_mut().unwrap().routes.clear();
+        engine.apply(&desired).await.unwrap();
+        let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+        let is_known = |from| flows.contains(&format!("src={from} "));
+        assert_eq!([ELSEWHERE, twin].map(is_known), [false, true], "{flows}");
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
+}
+
+/// Rules and routes, as far as they are of the engine's making or needed by it.
+fn ways() -> BTreeSet<String> {
+    let all = [
+        run("ip", &["rule"]),
+        run("ip", &["route", "show", "table", "all"]),
+        run("ip", &["-4", "-br", "address"]),
+        fs::read_to_string(FORWARDING).unwrap(),
+    ];
+    // Addresses that each link gives itself are there when the kernel has found nobody who has them.
+    let lines = all.iter().flat_map(|text| text.lines()).filter(|line| !line.contains(" fe80::"));
+    lines.map(|line| line.trim().to_owned()).collect()
+}
+
+pub(crate) fn what_somebody_takes_away_is_made_anew() {
+    let _outside = neighbour("up0", "192.0.2");
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let (engine, container) = with_container(kind, dir.path()).await;
+            // Behind the first, those of nodes that say they are where no other host can be: a group, everybody, all of
+            // this network, and this host itself.
+            let everywhere =
+                ["192.0.2.2", "224.0.0.1", "255.255.255.255", "192.0.2.255", "10.64.0.1"]
+                    .map(|node| node.parse::<Ipv4Addr>().unwrap());
+            let overlay = Overlay {
+                own: Ipv4Addr::new(192, 0, 2, 1),
+                peers: everywhere.map(|node| (node, Peer { port: 2377, is_silent: false })).into(),
+                routes: (77..).map(|last| Ipv4Addr::new(10, 64, 0, last)).zip(everywhere).collect(),
+            };
+            let desired = Desired { overlay: Some(overlay), ..desired() };
+            let report = engine.apply(&desired).await.unwrap();
+            assert!(report.overlay.is_none(), "{:?}", report.overlay);
+            let before = ways();
+            let has = |words: &str| before.iter().any(|line| line.contains(words));
+            assert!(has("10.64.0.77 via") && has("fwmark 0x5a100001"), "{before:#?}");
+            // As systemd-networkd does when it starts, and as people do.
+            let rules = "ip rule | sed -n 's/^\\(5[0-9]*\\):.*/\\1/p' | while read -r one; do ip rule del pref $one; done";
+            for harm in [
+                rules,
+                "ip route flush table main proto static",
+                "ip route flush table main",
+                "ip route flush table all proto static; ip address flush scope global to 10.64.0.1",
+                "echo 0 >/proc/sys/net/ipv4/ip_forward",
+            ] {
+                run("sh", &["-c", harm]);
+                if harm.ends_with("main") {
+                    run("ip", &["route", "add", "192.0.2.0/24", "dev", "up0", "src", "192.0.2.1"]);
+                }
+                let lost = || before.difference(&ways()).cloned().collect::<Vec<_>>();
+                let is_ours = |line: &String| !line.starts_with("192.0.2.0/24");
+                let whole = |lost: &Vec<String>| !lost.iter().any(is_ours);
+                until(&format!("{kind}: {harm}"), lost, whole).await;
+            }
+            assert!(reaches(&container, "192.0.2.2"), "{kind}");
+            engine.detach("one").await.unwrap();
+            // The last network of this node: the others are still there, and nothing leads to them any more.
+            engine
+                .apply(&Desired { overlay: desired.overlay, ..Desired::default() })
+                .await
+                .unwrap();
+            assert_eq!(run("ip", &["rule"]).lines().count(), 3, "{kind}");
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn a_host_is_as_it_was() {
+    let _outside = neighbour("up0", "192.0.2");
+    let settings = || {
+        run(
+            "sh",
+            &[
+                "-c",
+                "grep -r . /proc/sys/net/ipv[46]/conf/up0 /proc/sys/net/ipv[46]/conf/all 2>/dev/null; true",
+            ],
+        )
+    };
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(FORWARDING, "0").unwrap();
+        // One device may forward though the host as a whole does not.
+        fs::write("/proc/sys/net/ipv4/conf/up0/forwarding", "1").unwrap();
+        let before = (ways(), settings());
+        fixture::block_on(async {
+            let (engine, _container) = with_container(kind, dir.path()).await;
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+        assert_eq!((ways(), settings()), before, "{kind}");
+    }
+}

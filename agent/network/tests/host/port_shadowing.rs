@@ -1,0 +1,438 @@
+//! What a container gets by sending from ports and addresses that are not its own.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::path::Path;
+
+use rustix::net::{AddressFamily, SocketType, ipproto};
+use shoal_network::{Container, Desired, Endpoint, PortMode, Protocol, PublishedPort, Service};
+
+use crate::fixture::{self, FIREWALLS, attach, idle, neighbour, network, run_in, until};
+
+pub(crate) const SERVER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
+pub(crate) const THIEF: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
+pub(crate) const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+/// Codes of ICMP's "destination unreachable".
+const PORT_UNREACHABLE: u8 = 3;
+const FRAGMENTATION_NEEDED: u8 = 4;
+
+/// With UDP ports that lead to the same of the server's.
+pub(crate) fn publishing(ports: &[u16]) -> Desired {
+    let port = |port: &u16| PublishedPort {
+        protocol: Protocol::Udp,
+        target: *port,
+        published: *port,
+        host_ip: None,
+        mode: PortMode::Host,
+        proxy_protocol: false,
+    };
+    let endpoint = Endpoint {
+        task: "task".to_owned(),
+        slot: 1,
+        local: true,
+        addresses: [("net".to_owned(), SERVER)].into(),
+        way_out: None,
+    };
+    let service = Service {
+        id: "sip".to_owned(),
+        ports: ports.iter().map(port).collect(),
+        endpoints: vec![endpoint],
+        ..Service::default()
+    };
+    let mut desired = Desired { services: vec![service], ..crate::host_protection::desired() };
+    let mut thief = Container { id: "thief".to_owned(), ..desired.containers[0].clone() };
+    thief.attachments[0].address = THIEF;
+    desired.containers.push(thief);
+    desired
+}
+
+fn socket(host: &Path, port: u16) -> UdpSocket {
+    fixture::on(host, move || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap())
+}
+
+pub(crate) fn raw(host: &Path, protocol: rustix::net::Protocol) -> UdpSocket {
+    let open = move || rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(protocol));
+    fixture::on(host, open).unwrap().into()
+}
+
+/// Whom a client outside hears from, when that port of a container sends to it.
+fn seen(client: &UdpSocket, container: &Path, port: u16) -> SocketAddr {
+    socket(container, port)
+        .send_to(&[], ("192.0.2.2", client.local_addr().unwrap().port()))
+        .unwrap();
+    fixture::receive(client).unwrap().1
+}
+
+pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
+    let outside = neighbour("up0", "192.0.2");
+    fs::write("/proc/sys/net/ipv4/ip_local_reserved_ports", "41641,65000-65535").unwrap();
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&publishing(&[5060, 33_000])).await.unwrap();
+            engine.settled();
+            let (server, thief, client) = (idle(), idle(), socket(&outside, 0));
+            attach(&engine, "server", &server, SERVER).await;
+            attach(&engine, "thief", &thief, THIEF).await;
+            for port in [53, 5060, 33_000, 41_641, 65_100] {
+                let left_by = seen(&client, &thief, port).port();
+                assert!((41_642..65_000).contains(&left_by), "{kind}: {port} as {left_by}");
+            }
+            assert_eq!(seen(&client, &server, 5060), (NODE, 5060).into(), "{kind}: it is its own");
+
+            // One that is published after somebody has left by it.
+            let client = socket(&outside, 0);
+            assert_eq!(seen(&client, &thief, 50_000).port(), 50_000, "{kind}");
+            engine.apply(&publishing(&[50_000])).await.unwrap();
+            let served = socket(&server, 50_000);
+            served.set_nonblocking(true).unwrap();
+            let comes = || client.send_to(&[], (NODE, 50_000)).and_then(|_| served.recv(&mut []));
+            until(&format!("{kind}: the server is asked"), comes, Result::is_ok).await.unwrap();
+
+            // A server that sends before its port leads to it.
+            assert_ne!(seen(&client, &server, 5061).port(), 5061, "{kind}");
+            engine.apply(&publishing(&[5061])).await.unwrap();
+            let left_by = || seen(&client, &server, 5061).port();
+            until(&format!("{kind}: it has its own"), left_by, |port| *port == 5061).await;
+
+            // GRE, which has no ports.
+            let peer = raw(&outside, ipproto::GRE);
+            raw(&thief, ipproto::GRE).send_to(&[0; 4], "192.0.2.2:0").unwrap();
+            seen(&client, &thief, 0);
+            peer.set_nonblocking(true).unwrap();
+            assert!(peer.recv(&mut []).is_err(), "{kind}");
+            for one in ["server", "thief"] {
+                engine.detach(one).await.unwrap();
+            }
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// The kernel moves a flow that meets another to any port; a rule of the test's says to which.
+pub(crate) fn no_program_of_the_nodes_is_moved_to_a_published_port() {
+    let outside = neighbour("up0", "192.0.2");
+    let moves = "table ip moves { chain out { type nat hook postrouting priority 99; udp sport 7001 snat to :5060; }; }";
+    fixture::run("nft", &[moves]);
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&publishing(&[5060])).await.unwrap();
+            let (server, client) = (idle(), socket(&outside, 0));
+            attach(&engine, "server", &server, SERVER).await;
+            let to = ("192.0.2.2", client.local_addr().unwrap().port());
+            UdpSocket::bind((network().gateway, 0)).unwrap().send_to(&[], to).unwrap();
+            let seen_as = fixture::receive(&client).unwrap().1.ip();
+            assert_eq!(seen_as, network().gateway, "{kind}: it meets none of its own");
+
+            let (thief, served) = (UdpSocket::bind((NODE, 7001)).unwrap(), socket(&server, 5060));
+            let _ = thief.send_to(&[], to);
+            for client in [client, socket(&outside, 0)] {
+                client.send_to(&[], (NODE, 5060)).unwrap();
+            }
+            fixture::receive(&served).unwrap();
+            thief.set_nonblocking(true).unwrap();
+            assert!(thief.recv(&mut []).is_err(), "{kind}");
+            engine.detach("server").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// By a service's address and by its endpoint's, from one port.
+pub(crate) fn flows_of_a_program_that_meet_stay_among_the_high_ports() {
+    let vip = Ipv4Addr::new(10, 64, 0, 2);
+    let mut desired = publishing(&[]);
+    desired.services[0].vips.insert(network().id, vip);
+    for (kind, first) in FIREWALLS.into_iter().zip([0, 100]) {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&desired).await.unwrap();
+            let server = idle();
+            attach(&engine, "server", &server, SERVER).await;
+            let served = socket(&server, 7000);
+            for number in first..first + 30 {
+                for (port, order) in [(5000, [SERVER, vip]), (40_000, [vip, SERVER])] {
+                    let own = UdpSocket::bind((network().gateway, port + number)).unwrap();
+                    let [_, moved] = order.map(|to| {
+                        own.send_to(&[], (to, 7000)).unwrap();
+                        fixture::receive(&served).unwrap().1.port()
+                    });
+                    assert!(moved >= 32_768, "{kind}: to {moved}");
+                }
+            }
+            engine.detach("server").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn nothing_is_answered_to_the_next_with_an_address() {
+    let outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    fixture::block_on(async {
+        let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
+        engine.apply(&publishing(&[])).await.unwrap();
+        engine.settled();
+        let (first, client) = (idle(), socket(&outside, 0));
+        attach(&engine, "one", &first, SERVER).await;
+        let left_by = seen(&client, &first, 5432);
+        let mut next = publishing(&[]);
+        next.containers[0].id = "next".to_owned();
+        engine.apply(&next).await.unwrap();
+        let host = UdpSocket::bind(left_by).unwrap();
+        client.send_to(&[], left_by).unwrap();
+        fixture::receive(&host).expect("the port is the node's again");
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
+}
+
+pub(crate) fn no_flow_of_a_published_port_outlives_either_end() {
+    let outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    fixture::block_on(async {
+        let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
+        let mut desired = publishing(&[7000]);
+        engine.apply(&desired).await.unwrap();
+        engine.settled();
+        let (server, first) = (idle(), idle());
+        attach(&engine, "one", &server, SERVER).await;
+        attach(&engine, "thief", &first, THIEF).await;
+        let (served, asking) = (socket(&server, 7000), socket(&first, 5432));
+        asking.send_to(&[], (NODE, 7000)).unwrap();
+        let client = fixture::receive(&served).unwrap().1;
+        desired.containers[1].id = "next".to_owned();
+        engine.apply(&desired).await.unwrap();
+        served.send_to(&[], client).unwrap();
+        // Which the rules let pass on one network alone.
+        assert_eq!(fixture::receive(&asking).unwrap().1.ip(), SERVER, "it is no answer any more");
+
+        // The server's client, when a container has that address which is an endpoint too, and publishes nothing.
+        let client = socket(&outside, 0);
+        client.send_to(b"first", (NODE, 7000)).unwrap();
+        fixture::receive(&served).unwrap();
+        (desired.containers[0].id, desired.services[0].ports) = ("last".to_owned(), Vec::new());
+        engine.apply(&desired).await.unwrap();
+        client.send_to(b"client's", (NODE, 7000)).unwrap();
+        assert!(fixture::reaches(&outside, "192.0.2.1"), "it has come by now");
+        asking.send_to(b"neighbour's", (SERVER, 7000)).unwrap();
+        assert_eq!(fixture::receive(&served).unwrap().0, b"neighbour's");
+        for one in ["one", "thief"] {
+            engine.detach(one).await.unwrap();
+        }
+        engine.remove_all().await.unwrap();
+    });
+}
+
+/// Its port may become the nodes' when its checksum is made.
+pub(crate) fn nothing_wrapped_leaves_for_any_port() {
+    let outside = neighbour("up0", "192.0.2");
+    let node = socket(&outside, 9);
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&publishing(&[])).await.unwrap();
+            let thief = idle();
+            attach(&engine, "thief", &thief, THIEF).await;
+            let (wrapped, other) = ([8, 0, 0, 0, 0, 9, 0x49, 0], [8, 0, 0, 0, 0, 9, 0x48, 0]);
+            let sender = socket(&thief, 0);
+            for packet in [other, wrapped, other] {
+                sender.send_to(&packet, "192.0.2.2:9").unwrap();
+            }
+            for _ in 0..2 {
+                assert_eq!(fixture::receive(&node).unwrap().0, other, "{kind}");
+            }
+            engine.detach("thief").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// "Port unreachable" (RFC 792), of a datagram between these.
+fn error_about(code: u8, from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
+    let mut error = vec![3, code, 0, 0, 0, 0, 2, 88, 0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0];
+    error.extend([from, to].iter().flat_map(|end| end.ip().octets()));
+    error.extend([from.port(), to.port(), 8, 0].iter().flat_map(|field| field.to_be_bytes()));
+    let sum: u32 = error.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum();
+    error[2..4].copy_from_slice(&(!((sum % 0xffff) as u16)).to_be_bytes());
+    error
+}
+
+pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
+    let outside = neighbour("up0", "192.0.2");
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&publishing(&[5060])).await.unwrap();
+            let server = idle();
+            attach(&engine, "server", &server, SERVER).await;
+            let [others, own] = [7777, 5060].map(|port| {
+                let client = socket(&outside, 0);
+                client.connect((NODE, port)).unwrap();
+                client
+            });
+            let host = UdpSocket::bind((NODE, 7777)).unwrap();
+            others.send(&[]).unwrap();
+            let SocketAddr::V4(client) = fixture::receive(&host).unwrap().1 else { panic!("IPv6") };
+            let error = error_about(PORT_UNREACHABLE, client, SocketAddrV4::new(NODE, 7777));
+            raw(&server, ipproto::ICMP).send_to(&error, client).unwrap();
+            // Nobody listens there, and its kernel says so.
+            let is_refused = || own.send(&[]).is_err();
+            until(&format!("{kind}: its own error comes"), is_refused, |is| *is).await;
+            assert!(others.take_error().unwrap().is_none(), "{kind}");
+            engine.detach("server").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn no_container_has_others_send_small_pieces_to_its_node() {
+    let outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    fixture::block_on(async {
+        let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
+        engine.apply(&publishing(&[5060])).await.unwrap();
+        let (server, client) = (idle(), socket(&outside, 0));
+        attach(&engine, "server", &server, SERVER).await;
+        let served = socket(&server, 5060);
+        client.connect((NODE, 5060)).unwrap();
+        client.send(&[]).unwrap();
+        let SocketAddr::V4(from) = fixture::receive(&served).unwrap().1 else { panic!("IPv6") };
+        for code in [FRAGMENTATION_NEEDED, PORT_UNREACHABLE] {
+            let error = error_about(code, from, SocketAddrV4::new(SERVER, 5060));
+            raw(&server, ipproto::ICMP).send_to(&error, from).unwrap();
+        }
+        let told = || client.take_error().unwrap().map(|error| error.kind());
+        until("the second has come", told, |kind| *kind == Some(ErrorKind::ConnectionRefused))
+            .await;
+        let way = fixture::on(&outside, || fixture::run("ip", &["route", "get", "192.0.2.1"]));
+        assert!(!way.contains("mtu"), "{way}");
+        engine.detach("server").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
+}
+
+/// The kernel lets it pass unchecked, for DHCP. It is of no network, and an answer to it goes to the host's loopback.
+pub(crate) fn no_container_sends_from_no_address() {
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&publishing(&[])).await.unwrap();
+            let thief = idle();
+            attach(&engine, "thief", &thief, THIEF).await;
+            let host = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 67)).unwrap();
+            let asks = "busybox udhcpc -i eth0 -n -t 1 -T 1 -s /bin/true || true";
+            run_in(&thief, "sh", &["-c", asks]);
+            socket(&thief, 0).send_to(&[], (network().gateway, 67)).unwrap();
+            let first = fixture::receive(&host).unwrap().1.ip();
+            assert_eq!(first, THIEF, "{kind}");
+
+            // Nor is it the server of a host that asks on each of its devices.
+            let (server, client) = (socket(&thief, 67), UdpSocket::bind("0.0.0.0:68").unwrap());
+            let asks = format!(
+                "set -- $(ip route get {THIEF}); busybox udhcpc -i $3 -n -t 1 -T 1 -s /bin/true || true"
+            );
+            fixture::run("sh", &["-c", &asks]);
+            host.send_to(b"to it", (THIEF, 67)).unwrap();
+            assert_eq!(fixture::receive(&server).unwrap().0, b"to it", "{kind}");
+            for port in [68, 67] {
+                server.send_to(&[], (network().gateway, port)).unwrap();
+            }
+            fixture::receive(&host).unwrap();
+            client.set_nonblocking(true).unwrap();
+            assert!(client.recv(&mut [0]).is_err(), "{kind}");
+            engine.detach("thief").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn datagrams_follow_a_port_that_is_another_services() {
+    let outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    fixture::block_on(async {
+        let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
+        let mut desired = publishing(&[7000]);
+        let mut second = Service { id: "next".to_owned(), ..desired.services[0].clone() };
+        second.endpoints[0].addresses.insert("net".to_owned(), THIEF);
+        // Neither sends from the port that it is published at.
+        desired.services[0].ports[0].target = 7;
+        second.ports.clear();
+        desired.services.push(second);
+        engine.apply(&desired).await.unwrap();
+        engine.settled();
+        let (first, next) = (idle(), idle());
+        attach(&engine, "one", &first, SERVER).await;
+        attach(&engine, "thief", &next, THIEF).await;
+        let (before, after, client) = (socket(&first, 7), socket(&next, 7), socket(&outside, 0));
+        client.send_to(&[], (NODE, 7000)).unwrap();
+        fixture::receive(&before).unwrap();
+        desired.services[1].ports = std::mem::take(&mut desired.services[0].ports);
+        engine.apply(&desired).await.unwrap();
+        after.set_nonblocking(true).unwrap();
+        let ask = || client.send_to(&[], (NODE, 7000)).is_ok() && after.recv(&mut [0]).is_ok();
+        until("the other service is asked", ask, |is_asked| *is_asked).await;
+
+        // Who has sent to a port before it was published is led like any other: as himself, and not by the proxy.
+        client.send_to(&[], (NODE, 7001)).unwrap();
+        let late = PublishedPort { published: 7001, ..desired.services[1].ports[0].clone() };
+        desired.services[0].ports.push(late);
+        engine.apply(&desired).await.unwrap();
+        before.set_nonblocking(true).unwrap();
+        let sender = || {
+            client.send_to(&[], (NODE, 7001)).unwrap();
+            before.recv_from(&mut [0]).ok().map(|(_, from)| from.port())
+        };
+        let own = client.local_addr().unwrap().port();
+        until("he is seen as himself", sender, |port| *port == Some(own)).await;
+        for one in ["one", "thief"] {
+            engine.detach(one).await.unwrap();
+        }
+        engine.remove_all().await.unwrap();
+    });
+}
+
+/// Who can forge a client's first packet would come to that client's port from the node's published one.
+pub(crate) fn no_answer_begins_a_connection() {
+    let outside = neighbour("up0", "192.0.2");
+    let begin = |host: &Path, port: u16, to: SocketAddrV4| {
+        fixture::on(host, move || {
+            let socket =
+                rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+            rustix::io::ioctl_fionbio(&socket, true).unwrap();
+            rustix::net::bind(&socket, &SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port)).unwrap();
+            assert_eq!(rustix::net::connect(&socket, &to), Err(rustix::io::Errno::INPROGRESS));
+            socket
+        })
+    };
+    for (kind, port) in FIREWALLS.into_iter().zip([2049, 2050]) {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            let mut desired = publishing(&[443]);
+            desired.services[0].ports[0].protocol = Protocol::Tcp;
+            engine.apply(&desired).await.unwrap();
+            let server = idle();
+            attach(&engine, "one", &server, SERVER).await;
+            let deaf = "table ip t { chain c { type filter hook input priority 0; ip protocol tcp drop; }; }";
+            run_in(&server, "nft", &[deaf]);
+            let _client = begin(&outside, port, SocketAddrV4::new(NODE, 443));
+            let flows = || fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+            until("it has come", flows, |all| all.contains(&format!("sport={port} "))).await;
+            let heard = raw(&outside, ipproto::TCP);
+            let at = |port| SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 2), port);
+            let _both = (begin(&server, 443, at(port)), begin(&server, 0, at(9)));
+            assert_eq!(fixture::receive(&heard).unwrap().0[22..24], [0, 9], "{kind}");
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}

@@ -1,0 +1,320 @@
+//! Published ports on a node whose programs have some of them.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use shoal_network::{
+    Desired, Endpoint, Network, PortMode, Protocol, PublishedPort, Service, TakenPort,
+};
+
+use crate::fixture::{self, FIREWALLS, attach, namespace, neighbour, network, run, run_in, until};
+
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
+
+/// Says its word to each client, so many times.
+fn serve(listener: TcpListener, word: &str, times: usize) {
+    for client in listener.incoming().take(times) {
+        // Who has gone does not listen.
+        let _ = client.unwrap().write_all(word.as_bytes());
+    }
+}
+
+fn ask(from: &Path, port: u16) -> String {
+    let mut client = Command::new("nsenter");
+    client.arg(format!("--net={}", from.display()));
+    answer(client.args(["busybox", "nc", "-w", "1", "192.0.2.1", &port.to_string()]))
+}
+
+fn ask_by_loopback(port: u16) -> String {
+    answer(Command::new("busybox").args(["nc", "-w", "1", "127.0.0.1", &port.to_string()]))
+}
+
+fn answer(client: &mut Command) -> String {
+    String::from_utf8(client.stdin(Stdio::null()).output().unwrap().stdout).unwrap()
+}
+
+fn published(port: u16) -> PublishedPort {
+    PublishedPort {
+        protocol: Protocol::Tcp,
+        target: 80,
+        published: port,
+        host_ip: None,
+        mode: PortMode::Ingress,
+        proxy_protocol: false,
+    }
+}
+
+/// With a service whose task is on this node.
+fn desired(ports: Vec<PublishedPort>) -> Desired {
+    let endpoint = Endpoint {
+        task: "task".to_owned(),
+        slot: 1,
+        local: true,
+        addresses: [("net".to_owned(), ADDRESS)].into(),
+        way_out: None,
+    };
+    let service = Service {
+        id: "web".to_owned(),
+        name: "web".to_owned(),
+        short_name: "web".to_owned(),
+        ports,
+        endpoints: vec![endpoint],
+        ..Service::default()
+    };
+    Desired { networks: vec![network()], services: vec![service], ..Desired::default() }
+}
+
+pub(crate) fn a_program_keeps_its_port_as_long_as_it_runs() {
+    let outside = neighbour("up0", "192.0.2");
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        let everywhere = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).unwrap();
+        let _inside = TcpListener::bind((Ipv4Addr::LOCALHOST, 8081)).unwrap();
+        let program = thread::spawn(|| serve(everywhere, "program", 2));
+        let container = namespace(|| {
+            serve(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)).unwrap(), "container", usize::MAX);
+        });
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            let desired = desired(vec![published(8080), published(8081)]);
+            engine.apply(&desired).await.unwrap();
+            attach(&engine, "one", &container, ADDRESS).await;
+            assert_eq!(ask(&outside, 8080), "program", "{kind}");
+            assert_eq!(
+                ask(&outside, 8081),
+                "container",
+                "{kind}: only loopback is somebody else's"
+            );
+            let told: Vec<TakenPort> = engine.taken_ports().borrow().clone();
+            let told: Vec<(u16, bool)> = told.iter().map(|one| (one.port, one.loopback)).collect();
+            assert_eq!(told, [(8080, false), (8081, true)], "{kind}");
+            // The last client that the program serves.
+            assert_eq!(ask(&outside, 8080), "program", "{kind}");
+            let answer = || ask(&outside, 8080);
+            until(&format!("{kind}: it is free"), answer, |answer| answer == "container").await;
+            let taken = || engine.taken_ports().borrow().len();
+            until(&format!("{kind}: only loopback is left"), taken, |count| *count == 1).await;
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+        program.join().unwrap();
+    }
+}
+
+pub(crate) fn a_port_that_moves_is_open_at_once() {
+    let loopback = Some(IpAddr::from(Ipv4Addr::LOCALHOST));
+    let all_of_ipv4 = Some(IpAddr::from(Ipv4Addr::UNSPECIFIED));
+    let port = |mode, host_ip| PublishedPort { mode, host_ip, ..published(8080) };
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        let container = namespace(|| {
+            serve(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)).unwrap(), "container", usize::MAX);
+        });
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&desired(Vec::new())).await.unwrap();
+            attach(&engine, "task", &container, ADDRESS).await;
+            for mode in [PortMode::Ingress, PortMode::Host] {
+                // The task has opened it before it started, and runs on while its service's ports change.
+                engine.claim_ports("task", &[port(mode, None)]).await.unwrap();
+                for host_ip in [None, loopback, None, all_of_ipv4, loopback] {
+                    let moved = port(mode, host_ip);
+                    // And another one is about to start.
+                    engine.claim_ports("next", std::slice::from_ref(&moved)).await.unwrap();
+                    let report = engine.apply(&desired(vec![moved])).await.unwrap();
+                    assert!(report.ports.is_empty(), "{kind}, {mode:?}, {host_ip:?}: {report:?}");
+                    engine.release_ports("next").await;
+                    assert_eq!(ask_by_loopback(8080), "container", "{kind}, {mode:?}, {host_ip:?}");
+                }
+                engine.apply(&desired(Vec::new())).await.unwrap();
+                assert!(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).is_ok(), "it is kept");
+                engine.release_ports("task").await;
+            }
+            // A single container has it at one address, and ends.
+            engine.claim_ports("single", &[port(PortMode::Host, loopback)]).await.unwrap();
+            let everywhere = desired(vec![port(PortMode::Ingress, None)]);
+            assert_eq!(engine.apply(&everywhere).await.unwrap().ports.len(), 1);
+            engine.release_ports("single").await;
+            assert_eq!(ask_by_loopback(8080), "container", "{kind}");
+            engine.detach("task").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// Connects, or sends something and waits for an answer.
+fn knock(protocol: Protocol, to: SocketAddr) -> io::Result<()> {
+    const PATIENCE: Duration = Duration::from_secs(2);
+    if protocol == Protocol::Tcp {
+        return TcpStream::connect_timeout(&to, PATIENCE).map(drop);
+    }
+    let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let socket = UdpSocket::bind(any)?;
+    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.connect(to)?;
+    socket.send(b"who")?;
+    socket.recv(&mut [0; 8]).map(drop)
+}
+
+/// All that do not refuse.
+fn open(outside: &Path, port: u16) -> Vec<String> {
+    let own = Path::new("/proc/self/ns/net");
+    let asked = [
+        (outside, "192.0.2.1"),
+        (outside, "2001:db8::1"),
+        (own, "192.0.2.1"),
+        (own, "127.0.0.1"),
+        (own, "2001:db8::1"),
+        (own, "::1"),
+    ];
+    let mut open = Vec::new();
+    for (from, address) in asked {
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            let to = SocketAddr::new(address.parse().unwrap(), port);
+            let answer = fixture::on(from, move || knock(protocol, to));
+            if !matches!(&answer, Err(error) if error.kind() == io::ErrorKind::ConnectionRefused) {
+                open.push(format!("{to}/{protocol} from {}: {answer:?}", from.display()));
+            }
+        }
+    }
+    open
+}
+
+pub(crate) fn a_port_that_leads_nowhere_refuses_at_once() {
+    let outside = neighbour("up0", "192.0.2");
+    run("ip", &["address", "add", "2001:db8::1/64", "dev", "up0", "nodad"]);
+    run_in(&outside, "ip", &["address", "add", "2001:db8::2/64", "dev", "up0", "nodad"]);
+    // One after the other asks here.
+    for limit in ["ipv4/icmp_ratelimit", "ipv6/icmp/ratelimit"] {
+        fs::write(Path::new("/proc/sys/net").join(limit), "0").unwrap();
+    }
+    // A host may leave out all that it has no rule for.
+    run("iptables", &["-A", "INPUT", "-i", "lo", "-j", "ACCEPT"]);
+    run("iptables", &["-P", "INPUT", "DROP"]);
+    let both =
+        |port: PublishedPort| [port.clone(), PublishedPort { protocol: Protocol::Udp, ..port }];
+    let six = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
+    let networks = [network(), six];
+    let with_each = |kind| networks.clone().map(|network| (kind, network));
+    for (kind, network) in FIREWALLS.into_iter().flat_map(with_each) {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            let mut desired = desired(both(published(8080)).into());
+            desired.networks = vec![network];
+            desired.services[0].endpoints.clear();
+            // Somebody is about to start.
+            let next = both(PublishedPort { mode: PortMode::Host, ..published(9090) });
+            engine.claim_ports("next", &next).await.unwrap();
+            engine.apply(&desired).await.unwrap();
+            for port in [8080, 9090] {
+                assert_eq!(open(&outside, port), Vec::<String>::new(), "{kind}");
+            }
+            // He does not, and somebody else has the port.
+            engine.release_ports("next").await;
+            let program = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 9090)).unwrap();
+            TcpStream::connect((Ipv4Addr::LOCALHOST, 9090)).unwrap();
+            drop(program);
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn what_is_open_goes_on_when_its_port_leads_nowhere() {
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        let container = namespace(|| {
+            let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)).unwrap();
+            let (client, _) = listener.accept().unwrap();
+            io::copy(&mut &client, &mut &client).unwrap();
+        });
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            let mut desired = desired(vec![published(8080)]);
+            engine.apply(&desired).await.unwrap();
+            attach(&engine, "task", &container, ADDRESS).await;
+            let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, 8080)).unwrap();
+            let mut says = |word: &[u8; 4]| {
+                let mut answer = [0; 4];
+                client.write_all(word).and_then(|()| client.read_exact(&mut answer)).unwrap();
+                assert_eq!(&answer, word, "{kind}");
+            };
+            says(b"one ");
+            desired.services[0].endpoints.clear();
+            engine.apply(&desired).await.unwrap();
+            says(b"more");
+            let error = TcpStream::connect((Ipv4Addr::LOCALHOST, 8080)).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused, "{kind}");
+            engine.detach("task").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+/// Two ends of a connection by a port of the node's.
+fn connect(from: &Path, to: &'static str, listener: &TcpListener) -> (TcpStream, TcpStream) {
+    let client = fixture::on(from, move || TcpStream::connect(to).unwrap());
+    client.set_nonblocking(true).unwrap();
+    (client, listener.accept().unwrap().0)
+}
+
+fn is_over(mut client: &TcpStream) -> bool {
+    client
+        .read(&mut [0])
+        .map_or_else(|error| error.kind() != io::ErrorKind::WouldBlock, |read| read == 0)
+}
+
+fn with_container(ports: &[u16]) -> Desired {
+    let services = desired(ports.iter().copied().map(published).collect()).services;
+    Desired { services, ..crate::host_protection::desired() }
+}
+
+pub(crate) fn the_nodes_connections_end_with_their_container() {
+    for kind in FIREWALLS {
+        let (dir, container) = (tempfile::tempdir().unwrap(), fixture::idle());
+        let listener = fixture::on(&container, || TcpListener::bind("0.0.0.0:80").unwrap());
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&with_container(&[8080])).await.unwrap();
+            engine.settled();
+            attach(&engine, "task", &container, ADDRESS).await;
+            let ways = ["127.0.0.1:8080", "10.64.0.9:80", "[::ffff:10.64.0.9]:80"];
+            let open = ways.map(|to| connect(Path::new("/proc/self/ns/net"), to, &listener));
+            engine.detach("task").await.unwrap();
+            engine
+                .apply(&Desired { networks: vec![network()], ..Desired::default() })
+                .await
+                .unwrap();
+            for (client, _) in &open {
+                until("it is over", || is_over(client), |is| *is).await;
+            }
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn connections_end_with_their_port() {
+    let outside = neighbour("up0", "192.0.2");
+    for kind in FIREWALLS {
+        let (dir, container) = (tempfile::tempdir().unwrap(), fixture::idle());
+        let listener = fixture::on(&container, || TcpListener::bind("0.0.0.0:80").unwrap());
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&with_container(&[8080, 9090])).await.unwrap();
+            engine.settled();
+            attach(&engine, "task", &container, ADDRESS).await;
+            let (lost, _server) = connect(&outside, "192.0.2.1:8080", &listener);
+            let (mut kept, mut server) = connect(&outside, "192.0.2.1:9090", &listener);
+            engine.apply(&with_container(&[9090])).await.unwrap();
+            until("it is over", || (&lost).write(b"a").is_err(), |is| *is).await;
+            kept.write_all(b"a").and_then(|()| server.read_exact(&mut [0])).unwrap();
+            engine.detach("task").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}

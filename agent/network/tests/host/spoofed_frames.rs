@@ -1,0 +1,253 @@
+//! Frames that a container makes by itself, under addresses of others.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::ifaddrs::getifaddrs;
+use nix::sys::socket::{self, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, sendto, setsockopt};
+use nix::{libc, setsockopt_impl, sockopt_impl};
+use rustix::net::{AddressFamily, SocketType, ipproto};
+use shoal_network::{AttachRequest, Desired, InterfaceSettings, Network};
+
+use crate::fixture::{self, FIREWALLS, idle, neighbour, network, reaches, run};
+
+const OWN: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
+const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
+
+sockopt_impl!(VnetHeader, SetOnly, libc::SOL_PACKET, libc::PACKET_VNET_HDR, bool);
+
+/// Sends a packet of an `EtherType` to a hardware address.
+fn send(host: &Path, link: &'static str, kind: u16, packet: &[u8], to: [u8; 6]) {
+    send_unfinished(host, link, (kind, packet), to, None);
+}
+
+/// The same; `checksum` is the place in the packet where one is still to be put (`struct virtio_net_hdr`).
+fn send_unfinished(
+    host: &Path,
+    link: &'static str,
+    (kind, packet): (u16, &[u8]),
+    to: [u8; 6],
+    checksum: Option<u16>,
+) {
+    let [low, high] = checksum.map_or(0, |at| 14 + at).to_le_bytes();
+    let header = [u8::from(checksum.is_some()), 0, 0, 0, 0, 0, low, high, 0, 0];
+    let frame = [&header[..], &to, &[2, 0, 0, 0, 0, 1], &kind.to_be_bytes(), packet].concat();
+    fixture::on(host, move || {
+        let mut own = getifaddrs().unwrap().filter(|one| one.interface_name == link);
+        let link = own.find_map(|one| one.address?.as_link_addr().copied()).unwrap();
+        let socket = rustix::net::socket(AddressFamily::PACKET, SocketType::RAW, None).unwrap();
+        setsockopt(&socket, VnetHeader, &true).unwrap();
+        sendto(socket.as_raw_fd(), &frame, &link, MsgFlags::empty()).unwrap();
+    });
+}
+
+/// The hardware address of the host's end of the link that leads to an address.
+fn end_towards(address: Ipv4Addr) -> [u8; 6] {
+    let route = run("ip", &["route", "get", &address.to_string()]);
+    let device = route.split_whitespace().skip_while(|word| *word != "dev").nth(1).unwrap();
+    let mut own = getifaddrs().unwrap().filter(|one| one.interface_name == device);
+    own.find_map(|one| one.address?.as_link_addr()?.addr()).unwrap()
+}
+
+/// A half of a datagram of 16 bytes from the neighbour to the node's port 7000.
+fn fragment(is_first: bool, text: [u8; 8]) -> Vec<u8> {
+    let (place, data) = match is_first {
+        true => ([0x20, 0], [[0, 1, 0x1b, 0x58, 0, 24, 0, 0], text].concat()),
+        false => ([0, 2], text.to_vec()),
+    };
+    fixture::packet(OUTSIDE, NODE, place, &data)
+}
+
+/// With an option for each hop that nobody knows, and that its sender is to be told of (RFC 8200, section 4.2).
+fn with_strange_option(from: Ipv6Addr, to: Ipv6Addr) -> Vec<u8> {
+    let options = [59, 0, 0x9e, 4, 0, 0, 0, 0];
+    [&[0x60, 0, 0, 0, 0, 8, 0, 64][..], &from.octets(), &to.octets(), &options].concat()
+}
+
+/// From the container to the node, with options that do nothing.
+fn with_options(data: &[u8]) -> Vec<u8> {
+    let mut packet = fixture::packet(OWN, NODE, [0, 0], &[&[1, 1, 1, 0], data].concat());
+    (packet[0], packet[10], packet[11]) = (0x46, 0, 0);
+    let words = packet[..24].chunks(2).map(|two| u32::from(two[0]) << 8 | u32::from(two[1]));
+    let sum: u32 = words.sum();
+    packet[10..12].copy_from_slice(&(!((sum + (sum >> 16)) as u16)).to_be_bytes());
+    packet
+}
+
+fn counter(file: &str, name: &str) -> u32 {
+    let text = std::fs::read_to_string(file).unwrap();
+    let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+    line.trim().parse().unwrap()
+}
+
+pub(crate) fn nothing_under_another_address_gets_to_the_hosts_protocols() {
+    let outside = neighbour("up0", "192.0.2");
+    let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
+    let (own, gateway) = (dual.second(OWN).unwrap(), dual.second(dual.gateway).unwrap());
+    for kind in FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            let desired =
+                Desired { networks: vec![dual.clone()], ..crate::host_protection::desired() };
+            engine.apply(&desired).await.unwrap();
+            let (container, settings) = (idle(), InterfaceSettings::default());
+            let request =
+                AttachRequest { network: dual.clone(), address: OWN, mtu: None, settings };
+            engine.attach("one", &container, &[request]).await.unwrap();
+            let (veth, uplink) = (end_towards(OWN), end_towards(OUTSIDE));
+            let are_in = || assert!(reaches(&container, &gateway.to_string()), "{kind}");
+
+            let host = UdpSocket::bind((NODE, 7000)).unwrap();
+            send(&container, "eth0", 0x0800, &fragment(true, *b"forged, "), veth);
+            are_in();
+            send(&outside, "up0", 0x0800, &fragment(true, *b"honest, "), uplink);
+            send(&outside, "up0", 0x0800, &fragment(false, *b"and more"), uplink);
+            assert_eq!(fixture::receive(&host).unwrap().0, b"honest, and more", "{kind}");
+
+            let errors = || counter("/proc/thread-self/net/snmp6", "Ip6InHdrErrors");
+            let before = errors();
+            for (from, seen) in [("fd00:64::77".parse().unwrap(), 0), (own, 1)] {
+                send(&container, "eth0", 0x86dd, &with_strange_option(from, gateway), veth);
+                are_in();
+                assert_eq!((errors() - before).min(1), seen, "{kind}: from {from}");
+            }
+            engine.detach("one").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
+pub(crate) fn no_checksum_is_put_where_a_container_says() {
+    let _outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    fixture::block_on(async {
+        let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
+        engine.apply(&crate::host_protection::desired()).await.unwrap();
+        let host = UdpSocket::bind((NODE, 7000)).unwrap();
+        for (is_router, first) in [(true, b"u"), (false, b"w")] {
+            let container = idle();
+            let settings = InterfaceSettings { is_router, ..InterfaceSettings::default() };
+            let request = AttachRequest { network: network(), address: OWN, mtu: None, settings };
+            engine.attach("one", &container, &[request]).await.unwrap();
+            if !is_router {
+                // Whole, and with nothing behind them.
+                let raw =
+                    crate::port_shadowing::raw(Path::new("/proc/thread-self/ns/net"), ipproto::UDP);
+                for data in [&[0, 1, 0x1b, 0x58, 0, 9, 0, 0, b'o'][..], &[]] {
+                    send(&container, "eth0", 0x0800, &with_options(data), end_towards(OWN));
+                }
+                let plain = fixture::packet(OWN, NODE, [0, 0], &[0, 1, 0, 9, 0, 8, 0, 0]);
+                send(&container, "eth0", 0x0800, &plain, end_towards(OWN));
+                assert_eq!(fixture::receive(&raw).unwrap().0[0], 0x45);
+            }
+            // Unfinished at its port, and whole.
+            for (text, checksum) in [(b'u', Some(22)), (b'w', None)] {
+                let packet =
+                    fixture::packet(OWN, NODE, [0, 0], &[0, 1, 0x1b, 0x58, 0, 9, 0, 0, text]);
+                send_unfinished(&container, "eth0", (0x0800, &packet), end_towards(OWN), checksum);
+            }
+            assert_eq!(fixture::receive(&host).unwrap().0, first, "a router: {is_router}");
+            if is_router {
+                fixture::receive(&host).unwrap();
+            }
+            engine.detach("one").await.unwrap();
+        }
+        engine.remove_all().await.unwrap();
+    });
+}
+
+/// What a container passes on has no socket, as the segments have that its kernel cuts.
+pub(crate) fn nor_in_ipv6_that_has_no_socket() {
+    let _outside = neighbour("up0", "192.0.2");
+    let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
+    let (own, gateway) = (dual.second(OWN).unwrap(), dual.second(dual.gateway).unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    fixture::block_on(async {
+        let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
+        let desired = Desired { networks: vec![dual.clone()], ..crate::host_protection::desired() };
+        engine.apply(&desired).await.unwrap();
+        let (container, settings) = (idle(), InterfaceSettings::default());
+        let request = AttachRequest { network: dual.clone(), address: OWN, mtu: None, settings };
+        engine.attach("one", &container, &[request]).await.unwrap();
+        assert!(reaches(&container, &gateway.to_string()) && reaches(&container, "192.0.2.1"));
+        fixture::on(&container, || {
+            for (name, value) in [
+                ("ipv4/conf/all/forwarding", "1"),
+                ("ipv4/conf/all/accept_local", "1"),
+                ("ipv4/conf/all/rp_filter", "0"),
+                ("ipv4/conf/default/rp_filter", "0"),
+                ("ipv6/conf/all/forwarding", "1"),
+                ("ipv6/conf/default/disable_ipv6", "0"),
+            ] {
+                std::fs::write(format!("/proc/sys/net/{name}"), value).unwrap();
+            }
+        });
+        for command in [
+            "link add in type veth peer name router address 02:00:00:00:00:02",
+            "link set in up",
+            "link set router up",
+        ] {
+            fixture::run_in(&container, "ip", &command.split(' ').collect::<Vec<_>>());
+        }
+        let pass_on = |packet: (u16, Vec<u8>), checksum| {
+            let router = [2, 0, 0, 0, 0, 2];
+            send_unfinished(&container, "in", (packet.0, &packet.1), router, checksum);
+        };
+        let datagram = |text| [0, 1, 0x1b, 0x58, 0, 9, 0, 1, text];
+        let four = |text| (0x0800, fixture::packet(OWN, NODE, [0, 0], &datagram(text)));
+        let six = |next, options: &[u8], text| {
+            let header = [0x60, 0, 0, 0, 0, 9 + options.len() as u8, next, 64];
+            (
+                0x86dd,
+                [&header[..], &own.octets(), &gateway.octets(), options, &datagram(text)].concat(),
+            )
+        };
+        let host = UdpSocket::bind("[::]:7000").unwrap();
+        pass_on(four(b'4'), Some(26));
+        assert_eq!(fixture::receive(&host).unwrap().0, b"4");
+        pass_on(six(60, &[17, 0, 1, 4, 0, 0, 0, 0], b'o'), Some(48));
+        pass_on(six(17, &[], b'p'), Some(40));
+        fixture::on(&container, move || UdpSocket::bind("[::]:0")?.send_to(b"6", (gateway, 7000)))
+            .unwrap();
+        assert_eq!(fixture::receive(&host).unwrap().0, b"6");
+        // The kernel's own reset has none either.
+        let refused = TcpStream::connect_timeout(&(own, 9).into(), Duration::from_secs(20));
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::ConnectionRefused);
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
+}
+
+/// A container that runs, and may, brings its own end up as soon as it is there.
+pub(crate) fn a_link_carries_nothing_before_it_is_filtered() {
+    let dir = tempfile::tempdir().unwrap();
+    fixture::block_on(async {
+        let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
+        engine.apply(&crate::host_protection::desired()).await.unwrap();
+        let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
+        let (family, kind) = (socket::AddressFamily::Netlink, socket::SockType::Raw);
+        let events = socket::socket(family, kind, flags, SockProtocol::NetlinkRoute).unwrap();
+        let groups = (libc::RTMGRP_LINK | libc::RTMGRP_TC).cast_unsigned();
+        socket::bind(events.as_raw_fd(), &NetlinkAddr::new(0, groups)).unwrap();
+        fixture::attach(&engine, "one", &idle(), OWN).await;
+        let (mut message, mut order) = ([0; 8192], Vec::new());
+        while socket::recv(events.as_raw_fd(), &mut message, MsgFlags::empty()).is_ok() {
+            // `struct nlmsghdr`, and the flags of `struct ifinfomsg`.
+            let word = |at: usize| i32::from_ne_bytes(message[at..at + 4].try_into().unwrap());
+            match u16::from_ne_bytes([message[4], message[5]]) {
+                libc::RTM_NEWTFILTER => order.push("filter"),
+                libc::RTM_NEWLINK if word(24) & libc::IFF_UP != 0 => order.push("up"),
+                _ => {}
+            }
+        }
+        order.dedup();
+        assert_eq!(order, ["filter", "up"]);
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
+}

@@ -1,0 +1,63 @@
+//! Agents that pull the same large image at the same time: what the registry has to send for it.
+
+#[path = "../host/image.rs"]
+#[allow(dead_code)] // other benchmarks need more of it
+mod image;
+
+use serde_json::Value;
+use shoal_tests::bench_stats::{Report, seconds};
+use shoal_tests::{Agent, Host, Managers, Registry};
+
+/// Agents, the first of them a manager; `SHOAL_BENCH_NODES` changes it.
+const NODES: u8 = 20;
+/// Of the image: some 400 MB, unpacked.
+const LAYERS: usize = 2;
+
+pub(crate) fn measure() {
+    if !Registry::is_installed() {
+        return println!("docker-registry is not installed: no pulls at once");
+    }
+    let nodes = std::env::var("SHOAL_BENCH_NODES").ok().and_then(|text| text.parse().ok());
+    let nodes = nodes.unwrap_or(NODES);
+    let mut cluster = Managers::start(1, 0);
+    let (host, mut registry) = (cluster.switch.host(nodes + 1), Registry::new());
+    let address = registry.serve_others(&host);
+    let settings = format!("[registries.\"{address}\"]\nhttp = true\n");
+    let first = &mut cluster.managers[0];
+    first.end("-TERM");
+    first.settings(&settings);
+    first.restart();
+    for number in 2..=nodes {
+        let mut worker = cluster.joining(number, &format!("w{number}"), "worker", &[]);
+        worker.settings(&settings);
+        worker.restart_worker();
+        cluster.workers.push(worker);
+    }
+    cluster.until_whole();
+
+    let (digest, megabytes) = image::put(&registry, "large", LAYERS);
+    let layers = registry.manifest(&digest)["layers"].as_array().cloned().unwrap_or_default();
+    let size: f64 = layers.iter().filter_map(|layer| layer["size"].as_f64()).sum();
+    let image = format!("{address}/large@{digest}");
+    let before = sent(&host);
+    let time = seconds(|| {
+        std::thread::scope(|scope| {
+            for agent in cluster.agents() {
+                scope.spawn(|| Agent::must(agent, &["image", "pull", "-q", &image]));
+            }
+        });
+    });
+    let mut report = Report::new(1);
+    let what = format!("{nodes} agents pull {megabytes} MB at once");
+    let times = (sent(&host) - before) / size;
+    report.add(&format!("{what}: sent by the registry, times its size"), vec![times], None, "<= 2");
+    report.add(&format!("{what}, s"), vec![time], None, "");
+    report.print();
+}
+
+/// Bytes that a host has sent on its link.
+fn sent(host: &Host) -> f64 {
+    let text = host.run("ip", &["-s", "-j", "link", "show", "up0"]);
+    let links: Value = serde_json::from_str(&text).unwrap();
+    links[0]["stats64"]["tx"]["bytes"].as_f64().unwrap()
+}

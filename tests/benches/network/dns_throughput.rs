@@ -1,0 +1,87 @@
+//! How fast names are answered with many queries outstanding, beside dnsmasq with the same names: the
+//! cluster's own, and names of the rest of the world, each asked for once, which a resolver on another
+//! host answers at once.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use shoal_tests::bench_stats::Report;
+
+use crate::dns::{self, Load, MOST_QUERIES, Resolver};
+use crate::kernel_baseline::Bare;
+use crate::namespace::Namespace;
+use crate::shoal::{NAMES, RESOLVER, Shoal, place, resolver};
+
+/// Who asks whom.
+struct Way {
+    client: Namespace,
+    server: Ipv4Addr,
+}
+
+#[derive(Default)]
+struct Figures {
+    per_second: Vec<f64>,
+    slow: Vec<f64>,
+}
+
+impl Figures {
+    fn add(&mut self, load: &Load) {
+        self.per_second.push(load.per_second);
+        self.slow.push(load.slow);
+    }
+}
+
+/// `upstream`: the resolver of the agents' hosts; none where they keep that of this machine.
+pub(crate) fn measure(
+    report: &mut Report,
+    shoal: &Shoal,
+    bare: &Bare,
+    scratch: &Path,
+    upstream: Option<&str>,
+) {
+    let resolvers = [&shoal.cluster.switch, &bare.switch].map(|switch| switch.host(RESOLVER));
+    let _world: Vec<Resolver> =
+        resolvers.iter().map(|host| Resolver::start(&Namespace::of_host(host))).collect();
+    let own = Way {
+        client: place(shoal.manager(), "a").namespace,
+        server: resolver(shoal.manager(), "a"),
+    };
+    let dnsmasq = bare.dnsmasq(scratch, &NAMES, resolvers[1].address());
+    let peer = dnsmasq
+        .as_ref()
+        .map(|dnsmasq| Way { client: bare.near().from.namespace, server: dnsmasq.address });
+    for way in [Some(&own), peer.as_ref()].into_iter().flatten() {
+        dns::Asker::start(&way.client, way.server, NAMES[0]).longest();
+    }
+    let known = |number: usize| NAMES[number % NAMES.len()].to_owned();
+    compare(report, "own names", &own, peer.as_ref(), |_, number| known(number));
+    if upstream.is_none() {
+        println!("this machine's resolv.conf can't be covered: no figures of forwarded names");
+        return;
+    }
+    let other =
+        |run: usize, number: usize| format!("n{}.example.test", run * MOST_QUERIES + number);
+    compare(report, "forwarded names", &own, peer.as_ref(), other);
+}
+
+fn compare(
+    report: &mut Report,
+    what: &str,
+    own: &Way,
+    peer: Option<&Way>,
+    name: impl Fn(usize, usize) -> String,
+) {
+    let (mut figures, mut theirs) = (Figures::default(), Figures::default());
+    for run in 0..report.runs {
+        figures.add(&dns::load(&own.client, own.server, |number| name(run, number)));
+        if let Some(peer) = peer {
+            theirs.add(&dns::load(&peer.client, peer.server, |number| name(run, number)));
+        }
+    }
+    let mut add = |figure: &str, own, theirs| {
+        let name = format!("DNS, {what}: {figure}; beside dnsmasq");
+        report.add(&name, own, peer.map(|_| theirs), "");
+    };
+    add("answers/s", figures.per_second, theirs.per_second);
+    add("p99, ms", figures.slow, theirs.slow);
+}

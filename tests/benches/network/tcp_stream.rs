@@ -1,0 +1,67 @@
+//! What one TCP connection carries, and how long a byte takes there and back.
+
+use std::io::{Read, Write};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use shoal_tests::bench_stats::percentile;
+
+use crate::namespace::Pair;
+
+/// Of one measurement.
+const TIME: Duration = Duration::from_secs(1);
+const MOST_BYTES: u64 = 16 << 30;
+const MOST_ROUNDS: usize = 50_000;
+/// Of one write, or of room for one read.
+const CHUNK: usize = 128 << 10;
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Gigabits per second that arrive.
+pub(crate) fn throughput(pair: &Pair) -> f64 {
+    let (mut near, mut far) = pair.connect();
+    near.set_write_timeout(Some(PATIENCE)).unwrap();
+    far.set_read_timeout(Some(PATIENCE)).unwrap();
+    let receiver = thread::spawn(move || {
+        let mut buffer = vec![0; CHUNK];
+        let mut bytes = 0_usize;
+        let begin = Instant::now();
+        loop {
+            match far.read(&mut buffer).unwrap() {
+                0 => return bytes as f64 / begin.elapsed().as_secs_f64(),
+                count => bytes += count,
+            }
+        }
+    });
+    let chunk = vec![0; CHUNK];
+    let (begin, mut sent) = (Instant::now(), 0);
+    while begin.elapsed() < TIME && sent < MOST_BYTES {
+        near.write_all(&chunk).unwrap();
+        sent += CHUNK as u64;
+    }
+    drop(near);
+    receiver.join().unwrap() * 8.0 / 1e9
+}
+
+/// Microseconds of one byte and its answer: the median, and what 99 of 100 don't exceed.
+pub(crate) fn round_trip(pair: &Pair) -> (f64, f64) {
+    let (mut near, mut far) = pair.connect();
+    for end in [&near, &far] {
+        end.set_nodelay(true).unwrap();
+        end.set_read_timeout(Some(PATIENCE)).unwrap();
+    }
+    let echo = thread::spawn(move || {
+        let mut byte = [0];
+        while far.read_exact(&mut byte).is_ok() && far.write_all(&byte).is_ok() {}
+    });
+    let mut times = Vec::new();
+    let begin = Instant::now();
+    while begin.elapsed() < TIME && times.len() < MOST_ROUNDS {
+        let sent = Instant::now();
+        near.write_all(&[1]).unwrap();
+        near.read_exact(&mut [0]).unwrap();
+        times.push(sent.elapsed().as_secs_f64() * 1e6);
+    }
+    drop(near);
+    echo.join().unwrap();
+    (percentile(&times, 50), percentile(&times, 99))
+}

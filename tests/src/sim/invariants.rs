@@ -1,0 +1,381 @@
+//! What must always hold, and what must hold in the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::Arc;
+
+use prost::Message as _;
+use shoal_core::dispatch::catalog::Catalog;
+use shoal_core::dispatch::session::Session;
+use shoal_core::orchestrator::counts;
+use shoal_core::placement::Rules;
+use shoal_core::raft_membership;
+use shoal_core::store::{Event, Key, Network, Node, Object, Slot, Store, Task};
+use shoal_manager::raft::{Commit, Leadership, Members};
+use shoal_proto::ServiceId;
+use shoal_proto::v1::{
+    self, NodeAvailability, NodeState, PublishMode, TaskSpec, TaskState, UpdateState,
+};
+
+use super::agent::Agent;
+use super::agent_catalog::Known;
+use super::client::{Kind, most_per_node};
+use super::manager::Manager;
+use super::{HostId, node_id};
+
+type SlotOf = (ServiceId, Slot);
+
+#[derive(Default)]
+pub(super) struct Checks {
+    /// Who led each term.
+    leaders: BTreeMap<u64, HostId>,
+    /// What each entry did, as the first manager that applied it has it.
+    entries: BTreeMap<u64, u64>,
+    /// The newest entry that was looked at.
+    newest: u64,
+    /// Nothing is looked at.
+    pub(super) off: bool,
+}
+
+impl Checks {
+    /// One leader a term.
+    pub(super) fn leaders(&mut self, managers: &BTreeMap<HostId, Manager>) {
+        for manager in managers.values() {
+            let Some(published) = manager.published() else { continue };
+            if let Leadership::Leader { term } = published.leadership() {
+                let leader = *self.leaders.entry(term).or_insert(manager.host);
+                assert_eq!(leader, manager.host, "two leaders in term {term}");
+            }
+        }
+    }
+
+    /// All managers apply the same; each state holds what states must.
+    pub(super) fn commit(&mut self, host: HostId, commit: &Commit) {
+        if commit.whole || self.off {
+            return;
+        }
+        let mut hasher = DefaultHasher::new();
+        for event in commit.events.iter() {
+            match event {
+                Event::Put { new, .. } => {
+                    hasher.write(&v1::Object::from(new).encode_to_vec());
+                }
+                Event::Deleted(old) => hasher.write(format!("-{}", old.key()).as_bytes()),
+            }
+        }
+        let hash = hasher.finish();
+        let first = *self.entries.entry(commit.index).or_insert(hash);
+        assert_eq!(first, hash, "host {host} has another entry {}", commit.index);
+        if commit.index > self.newest {
+            self.newest = commit.index;
+            for event in commit.events.iter() {
+                rises(event);
+                placed(&commit.store, event);
+            }
+            slots(&commit.store);
+            room(&commit.store);
+            addresses(&commit.store);
+            ports(&commit.store);
+            ranges(&commit.store);
+            references(&commit.store);
+        }
+    }
+
+    /// No slot of a service that is fenced has two containers, whatever anyone believes.
+    pub(super) fn containers(&self, agents: &BTreeMap<HostId, Agent>) {
+        let mut seen: BTreeMap<(String, u64), HostId> = BTreeMap::new();
+        for agent in agents.values() {
+            for running in agent.tasks.values().filter(|running| running.runs) {
+                let task = &running.task;
+                if !task.spec.as_ref().is_some_and(|spec| spec.fenced) {
+                    continue;
+                }
+                let slot = (task.service_id.clone(), task.slot);
+                let other = seen.insert(slot, agent.host);
+                assert!(
+                    other.is_none(),
+                    "{}.{} is fenced and runs twice: on {other:?} and {}",
+                    task.service_name,
+                    task.slot,
+                    agent.host
+                );
+            }
+        }
+    }
+}
+
+/// A task's state never goes down.
+fn rises(event: &Event) {
+    if let Event::Put { old: Some(Object::Task(old)), new: Object::Task(new) } = event {
+        assert!(
+            new.state() >= old.state(),
+            "task {} goes from {} to {}",
+            new.id,
+            old.state(),
+            new.state()
+        );
+    }
+}
+
+/// A task gets a node that meets its constraints, whatever becomes of the node's labels later.
+fn placed(store: &Store, event: &Event) {
+    let Event::Put { old, new: Object::Task(new) } = event else { return };
+    let had_one = matches!(old, Some(Object::Task(old)) if old.node.is_some());
+    let Some(node) = new.node.filter(|_| !had_one) else { return };
+    let node = store.node(node).expect("it is given a node that is there");
+    let broken = Rules::of(&new.spec).broken(node);
+    assert!(broken.is_none(), "{} breaks {broken:?} of {}", node.spec.name, new.service_name);
+}
+
+/// No slot has two tasks with a place that are to run, unless one is on a node that is down or the
+/// service's tasks may overlap.
+fn slots(store: &Store) {
+    let mut seen = BTreeMap::new();
+    for task in store.tasks() {
+        let wanted = task.desired == TaskState::Running && !task.state().is_terminal();
+        let overlaps = Kind::of(&task.service_name) == Kind::StartFirst;
+        if wanted && !overlaps && task.node.is_some() && !store.is_lost(task) {
+            let other = seen.insert((task.service, task.slot), task.id);
+            assert!(other.is_none(), "{}.{}: two wanted tasks", task.service_name, task.slot);
+        }
+    }
+}
+
+/// Nobody is promised what a node does not have, nor a host's port twice. Of a slot that changes
+/// hands, old and new task take turns.
+fn room(store: &Store) {
+    for node in store.nodes().filter(|node| node.status.state() == NodeState::Ready) {
+        let Some(total) = node.description.resources else { continue };
+        let holding: Vec<&Arc<Task>> =
+            store.node_tasks(node.id).filter(|task| task.holds_resources()).collect();
+        generic(node, &holding);
+        bounds(node, &holding);
+        let mut by_slot: BTreeMap<_, (i64, i64)> = BTreeMap::new();
+        let mut ports: BTreeMap<u32, BTreeSet<_>> = BTreeMap::new();
+        for task in holding {
+            let slot = (task.service, task.slot);
+            let reserved = task.spec.reservations.unwrap_or_default();
+            let most = by_slot.entry(slot).or_default();
+            most.0 = most.0.max(reserved.nano_cpus);
+            most.1 = most.1.max(reserved.memory_bytes);
+            for port in task.ports.iter().filter(|port| port.mode() == PublishMode::Host) {
+                ports.entry(port.published_port).or_default().insert(slot);
+            }
+        }
+        let cpus: i64 = by_slot.values().map(|(cpus, _)| cpus).sum();
+        let memory: i64 = by_slot.values().map(|(_, memory)| memory).sum();
+        assert!(cpus <= total.nano_cpus, "{} has {cpus} promised", node.spec.name);
+        assert!(memory <= total.memory_bytes, "{} has {memory} bytes promised", node.spec.name);
+        for (port, slots) in ports.iter().filter(|(port, _)| **port != 0) {
+            assert!(slots.len() == 1, "{}: port {port} is given to {slots:?}", node.spec.name);
+        }
+    }
+}
+
+/// Each of what a node has of generic resources is held by one slot.
+fn generic(node: &Node, holding: &[&Arc<Task>]) {
+    let mut counts: BTreeMap<(&str, SlotOf), u64> = BTreeMap::new();
+    let mut names: BTreeMap<(&str, &str), SlotOf> = BTreeMap::new();
+    for task in holding {
+        let slot = (task.service, task.slot);
+        for held in &task.generic_resources {
+            let most = counts.entry((held.kind.as_str(), slot)).or_default();
+            *most = held.count.max(*most);
+            for name in &held.names {
+                let other = *names.entry((held.kind.as_str(), name.as_str())).or_insert(slot);
+                assert!(other == slot, "{name} of {} is held twice", node.spec.name);
+            }
+        }
+    }
+    let all = &node.description.generic_resources;
+    for total in all {
+        let given = counts.iter().filter(|((kind, _), _)| *kind == total.kind);
+        let given: u64 = given.map(|(_, count)| count).sum();
+        let (kind, name) = (&total.kind, &node.spec.name);
+        assert!(given <= total.count, "{name} gives {given} of {} {kind}", total.count);
+    }
+    for (kind, name) in names.keys() {
+        let has = |total: &v1::GenericResource| {
+            total.kind == *kind && total.names.iter().any(|own| own == name)
+        };
+        assert!(all.iter().any(has), "{} has no {kind} {name}", node.spec.name);
+    }
+}
+
+/// No node has more slots of a service than its bound.
+fn bounds(node: &Node, holding: &[&Arc<Task>]) {
+    let mut slots: BTreeMap<&str, BTreeSet<Slot>> = BTreeMap::new();
+    for task in holding {
+        slots.entry(&task.service_name).or_default().insert(task.slot);
+    }
+    for (service, slots) in slots {
+        let most = most_per_node(service).unwrap_or(u64::MAX);
+        assert!(slots.len() as u64 <= most, "{} has {slots:?} of {service}", node.spec.name);
+    }
+}
+
+/// No address is given twice.
+fn addresses(store: &Store) {
+    let mut seen: BTreeMap<_, Key> = BTreeMap::new();
+    let mut give = |network, address, holder: Key| {
+        let other = seen.insert((network, address), holder);
+        assert!(other.is_none(), "{address} is given to {other:?} and {holder}");
+    };
+    for task in store.tasks().filter(|task| task.holds_resources()) {
+        for attachment in &task.networks {
+            give(attachment.network, attachment.address.addr(), Key::Task(task.id));
+        }
+    }
+    for service in store.services() {
+        for vip in &service.vips {
+            give(vip.network, vip.address, Key::Service(service.id));
+        }
+    }
+}
+
+/// No port of the cluster is two services'.
+fn ports(store: &Store) {
+    let mut seen = BTreeMap::new();
+    for service in store.services().filter(|service| !service.removing) {
+        let own = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
+        for port in own.filter(|port| port.published_port != 0) {
+            let name = &service.spec.name;
+            let other = seen.insert((port.published_port, port.protocol), name);
+            assert!(other.is_none(), "{other:?} and {name} have port {}", port.published_port);
+        }
+    }
+}
+
+/// No two networks have an address in common.
+fn ranges(store: &Store) {
+    let ranges = |network: &Network| network.subnet.map(|subnet| (subnet.network(), subnet));
+    let ranges: BTreeMap<_, _> = store.networks().filter_map(|network| ranges(network)).collect();
+    let count = store.networks().filter(|network| network.subnet.is_some()).count();
+    assert_eq!(ranges.len(), count, "two networks begin at one address");
+    for ((_, one), (_, next)) in ranges.iter().zip(ranges.iter().skip(1)) {
+        assert!(one.broadcast() < next.network(), "{one} overlaps {next}");
+    }
+}
+
+/// What is asked for is there: of services, of all that they may go back to, and of their tasks.
+fn references(store: &Store) {
+    let check = |who: &str, task: &TaskSpec| {
+        for attached in &task.networks {
+            let id = attached.network_id.parse().expect("it was looked up");
+            assert!(store.network(id).is_some(), "{who}: network {id} is gone");
+        }
+        for used in task.container.iter().flat_map(|container| &container.payloads) {
+            let id = used.payload_id.parse().expect("it was looked up");
+            assert!(store.payload(id).is_some(), "{who}: {} {} is gone", used.kind(), used.name);
+        }
+    };
+    for service in store.services() {
+        let name = &service.spec.name;
+        service.spec.task.iter().for_each(|task| check(name, task));
+        for revision in store.revisions(service.id) {
+            revision.spec.task.iter().for_each(|task| check(&revision.id.to_string(), task));
+        }
+    }
+    for task in store.tasks() {
+        assert!(store.service(task.service).is_some(), "the service of task {} is gone", task.id);
+        for held in task.networks.iter().filter(|_| task.holds_resources()) {
+            assert!(store.network(held.network).is_some(), "a network of task {}", task.id);
+        }
+    }
+}
+
+/// What all managers have applied, when it is the same, somebody leads, and those that are to be
+/// managers are.
+pub(super) fn common_store(managers: &BTreeMap<HostId, Manager>) -> Option<Store> {
+    let members = managers.values().filter(|manager| manager.raft_id.is_some());
+    let published: Option<Vec<_>> = members.map(Manager::published).collect();
+    let published = published?;
+    let store = published.first()?.store();
+    let applied = store.version();
+    let same = published.iter().all(|one| one.store().version() == applied);
+    let leads = published.iter().any(|one| matches!(one.leadership(), Leadership::Leader { .. }));
+    let wanted = raft_membership::wanted(&store);
+    let group = Members { voters: wanted.clone(), learners: BTreeSet::new() };
+    let whole = published.iter().all(|one| one.members() == group);
+    (same && leads && whole && wanted.len() == published.len()).then_some(store)
+}
+
+/// What is not as it should be: every node is there, every service has what it can have, and agents
+/// run exactly what is wanted of them.
+pub(super) fn unrest(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<String> {
+    for agent in agents.values() {
+        let node = store.node(node_id(agent.host))?;
+        if node.status.state() != NodeState::Ready {
+            return Some(format!("{} is {}", node.spec.name, node.status.state()));
+        }
+        let runs: BTreeSet<String> = agent
+            .tasks
+            .values()
+            .filter(|running| running.runs)
+            .map(|running| running.task.id.clone())
+            .collect();
+        let wanted: BTreeSet<String> = store
+            .node_tasks(node.id)
+            .filter(|task| task.is_live() && task.state() == TaskState::Running)
+            .map(|task| task.id.to_string())
+            .collect();
+        if runs != wanted {
+            return Some(format!("{} runs {runs:?} and not {wanted:?}", node.spec.name));
+        }
+    }
+    if let Some(stack) = store.stacks().find(|stack| stack.removing) {
+        return Some(format!("{} is not gone", stack.spec.name));
+    }
+    let unrest = store.services().find_map(|service| {
+        let name = &service.spec.name;
+        if service.removing {
+            return Some(format!("{name} is not gone"));
+        }
+        let tasks: Vec<_> = store.service_tasks(service.id).collect();
+        let up = |task: &&&Arc<Task>| task.is_live() && task.state() == TaskState::Running;
+        // A node that is paused keeps its task of a global service, and gets no other.
+        let is_kept = |task: &Task| {
+            let node = task.only_node.and_then(|node| store.node(node));
+            node.is_some_and(|node| node.spec.availability() == NodeAvailability::Pause)
+        };
+        let current = tasks
+            .iter()
+            .filter(up)
+            .filter(|task| task.spec_version == service.spec_version || is_kept(task));
+        let (up, current) = (tasks.iter().filter(up).count() as u64, current.count() as u64);
+        // What finds no place says why, and keeps what runs.
+        let held = tasks
+            .iter()
+            .any(|task| task.is_live() && task.node.is_none() && !task.status.error.is_empty());
+        let counts = counts(store, service);
+        match Kind::of(name) {
+            // One of a run that is going on or not.
+            Kind::Scheduled => return None,
+            Kind::Job | Kind::GlobalJob => {
+                let is_over = counts.completed >= counts.completions;
+                let words = || format!("{name}: {} of {}", counts.completed, counts.completions);
+                return (!is_over && !held).then(words);
+            }
+            Kind::Replicated | Kind::StartFirst | Kind::Global => {}
+        }
+        let update = service.update.state();
+        let is_paused = matches!(update, UpdateState::Paused | UpdateState::RollbackPaused);
+        let is_full = up == counts.desired && (current == up || is_paused);
+        let goes_on = matches!(update, UpdateState::Updating | UpdateState::RollingBack);
+        ((!is_full || goes_on) && !held).then(|| {
+            format!("{name} has {up} of {}, {current} of them current, {update}", counts.desired)
+        })
+    });
+    unrest.or_else(|| misled(store, agents))
+}
+
+/// An agent that knows something else of the cluster than one that has just come.
+fn misled(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<String> {
+    let catalog = Catalog::of(store);
+    agents.values().find_map(|agent| {
+        let mut expected = Known::default();
+        expected.take(&Session::begin(store, &catalog, node_id(agent.host)).1);
+        let difference = agent.known.difference(&expected)?;
+        Some(format!("agent {} knows {difference}", agent.host))
+    })
+}

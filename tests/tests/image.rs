@@ -1,0 +1,8 @@
+//! Building, pulling and distributing images with real agents.
+
+pub(crate) mod builds;
+pub(crate) mod cluster_registry;
+pub(crate) mod peer_transfer;
+pub(crate) mod pull;
+pub(crate) mod registry_auth;
+pub(crate) mod save_load;

@@ -1,0 +1,172 @@
+//! What an image or a container learns of the others on its node, and how it passes for one.
+
+use std::process::Command;
+
+use serde_json::json;
+use shoal_tests::{Mounted, until};
+
+use crate::fixture::Lab;
+
+#[test]
+fn no_image_passes_for_a_service_by_its_labels() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let labels = json!({"com.docker.swarm.service.name": "web", "own": ""});
+    let image = lab.image("labelled", json!({"Labels": labels}), |_| {});
+    lab.agent.must(&["create", &image, "true"]);
+    let found = |filter| lab.agent.must(&["ps", "-aq", "-f", filter]).lines().count();
+    assert_eq!(["label=own", "label=com.docker.swarm.service.name=web"].map(found), [1, 0]);
+}
+
+#[test]
+fn no_port_is_picked_where_answers_come_for_another_container() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (subnet, _) = lab.agent.host.address().rsplit_once('.').unwrap();
+    let only = "net.ipv4.ip_local_port_range=40000 40000";
+    lab.start("client", &["--sysctl", only], &["sleep", "600"]);
+    // Nobody answers.
+    lab.ctl(&["exec", "client", "nslookup", "-timeout=1", "name.", &format!("{subnet}.99")]);
+    lab.start("next", &["-p", "40000-40001:53/udp"], &["sleep", "600"]);
+    let ports = lab.agent.must(&["port", "next"]);
+    assert!(ports.contains(":40001"), "{ports}");
+}
+
+#[test]
+fn the_hosts_mounts_are_not_in_the_memory_of_a_containers_init() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["given", "of-somebody-else"]);
+    let other = Mounted(share.join("of-somebody-else"));
+    let mut mount = Command::new("mount");
+    assert!(mount.args(["-t", "tmpfs", "tmpfs"]).arg(&other.0).status().unwrap().success());
+    let script = "until head -c0 /proc/1/mem; do sleep 0.1; done; \
+                  grep ' rw-p ' /proc/1/maps | while IFS='- ' read from to rest; do \
+                  dd if=/proc/1/mem bs=4096 skip=$((0x$from / 4096)) count=$(((0x$to - 0x$from) / 4096)); \
+                  done | strings";
+    let given = format!("{text}/given:/given:private");
+    let memory = lab
+        .run(
+            &["--init", "--cgroupns=host", "-v", &given, "--tmpfs", "/given/in"],
+            &["sh", "-c", script],
+        )
+        .stdout;
+    assert!(memory.contains("/given"), "its memory was not read");
+    assert!(!memory.contains("of-somebody-else"));
+}
+
+#[test]
+fn no_container_enters_the_next_with_the_name_of_the_one_that_it_has_shared() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let kinds = ["pid", "network"];
+    lab.start("db", &[], &["sleep", "600"]);
+    for kind in kinds {
+        let shared = format!("--{kind}=container:db");
+        lab.agent.must(&["create", "--name", kind, &shared, &lab.plain(), "true"]);
+        lab.agent.must(&["start", "-a", kind]);
+    }
+    lab.agent.must(&["rm", "-f", "db"]);
+    lab.start("db", &[], &["sleep", "600"]);
+    for kind in kinds {
+        assert_ne!(lab.ctl(&["start", kind]).code, 0, "{kind}");
+    }
+}
+
+/// Deploys a stack of one service that sleeps.
+fn deploy(lab: &Lab, stack: &str, service: &str, more: &str) {
+    let sleeps = format!("image: {}, command: sleep 600, stop_grace_period: 0s", lab.plain());
+    let file =
+        lab.agent.file("app.yml", &format!("services: {{'{service}': {{{sleeps}, {more}}}}}"));
+    lab.agent.must(&["stack", "deploy", "-f", &file, stack]);
+}
+
+#[test]
+fn no_container_enters_another_stacks_service_of_the_name_that_it_has_shared() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    deploy(&lab, "test", "db", "");
+    lab.agent.must(&["create", "--name", "tool", "--pid=container:db", &lab.plain(), "true"]);
+    lab.agent.must(&["restart", "db"]);
+    lab.agent.must(&["start", "-a", "tool"]);
+    lab.agent.must(&["stack", "rm", "test"]);
+    for (stack, service) in [("shop", "db"), ("other", "test_db")] {
+        deploy(&lab, stack, service, "");
+        assert_ne!(lab.ctl(&["start", "tool"]).code, 0, "{service}");
+    }
+}
+
+#[test]
+fn no_task_passes_for_a_service_by_the_beginning_of_its_id() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    deploy(&lab, "other", "web", "");
+    let name = &lab.agent.must(&["ps", "-q"])[..3];
+    lab.agent.must(&["exec", name, "true"]);
+    deploy(&lab, "shop", name, "deploy: {replicas: 0}");
+    assert_ne!(lab.ctl(&["exec", name, "true"]).code, 0);
+    assert_ne!(lab.run(&[&format!("--pid=container:{name}")], &["true"]).code, 0);
+}
+
+#[test]
+fn no_image_gets_the_tag_that_is_written_before_its_digest() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let [good, evil] = ["good", "evil"].map(|who| lab.image(who, json!({"User": who}), |_| {}));
+    let about = |image: &str, what| lab.agent.must(&["image", "inspect", "-f", what, image]);
+    let pinned = about(&evil, "{{index .RepoDigests 0}}");
+    let (_, digest) = pinned.trim().split_once('@').unwrap();
+    lab.agent.must(&["pull", &format!("{good}:latest@{digest}")]);
+    assert_eq!(about(&good, "{{.Config.User}}"), "good\n");
+}
+
+#[test]
+fn a_task_keeps_its_files_when_another_image_gets_its_tag() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let newer = lab.image("newer", json!({"Env": ["IS=newer"]}), |_| {});
+    deploy(&lab, "shop", "db", "pull_policy: never");
+    lab.agent.must(&["exec", "db", "sh", "-c", "echo kept >/file"]);
+    lab.agent.must(&["tag", &newer, &lab.plain()]);
+    lab.agent.must(&["restart", "db"]);
+    let said = || lab.ctl(&["exec", "db", "sh", "-c", "cat /file || echo $IS"]).stdout;
+    assert_eq!(said(), "kept\n");
+    lab.agent.must(&["service", "update", "--force", "shop_db"]);
+    until("it has the newer image", said, |said| said == "newer\n");
+}
+
+#[test]
+fn a_further_task_of_an_older_image_does_not_take_the_tag_back() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    deploy(&lab, "shop", "db", "pull_policy: always");
+    let layer = lab.agent.file("empty.tar", &"\0".repeat(1024));
+    lab.agent.must(&["pull", &lab.offer("box", &json!({"User": "newer"}), layer.into())]);
+    lab.agent.must(&["service", "scale", "shop_db=2"]);
+    assert_eq!(
+        lab.agent.must(&["image", "inspect", "-f", "{{.Config.User}}", &lab.plain()]),
+        "newer\n"
+    );
+}
+
+#[test]
+fn a_global_service_finds_its_volumes_when_its_node_fits_again() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let global = "volumes: [/data], deploy: {mode: global}";
+    deploy(&lab, "shop", "db", global);
+    lab.agent.must(&["exec", "db", "touch", "/data/kept"]);
+    lab.agent.must(&["service", "update", "-d", "--constraint-add=node.role==worker", "shop_db"]);
+    until("it has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
+    deploy(&lab, "shop", "db", global);
+    assert_eq!(lab.agent.must(&["exec", "db", "ls", "/data"]), "kept\n");
+}
+
+/// The agent may end at any moment, and a login take its pid.
+#[test]
+fn no_shim_is_sent_to_the_agents_pid() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    lab.start("db", &["--ipc=shareable"], &["sleep", "600"]);
+    let shared = ["--pid=container:db", "--ipc=container:db", "--network=container:db"];
+    lab.start("tool", &shared, &["sleep", "600"]);
+    let of_agent = format!("/proc/{}/fd", lab.agent.pid());
+    for (folder, file) in
+        [("/proc".into(), "cmdline"), (lab.agent.dir().join("run/containers"), "plan.json")]
+    {
+        let entries = std::fs::read_dir(folder).unwrap().flatten();
+        let texts: Vec<_> =
+            entries.filter_map(|one| std::fs::read_to_string(one.path().join(file)).ok()).collect();
+        assert!(!texts.is_empty());
+        assert_eq!(texts.iter().find(|text| text.contains(&of_agent)), None);
+    }
+}

@@ -1,0 +1,252 @@
+//! A container that puts a link on the way to the source of another's mount.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+
+use serde_json::json;
+use shoal_tests::CdiFile;
+
+use crate::fixture::{Lab, put_link};
+
+#[test]
+fn no_source_goes_by_a_link_that_another_container_has_left() {
+    let Some(mut lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app/public", "app/private"]);
+    fs::copy(lab.flag(), share.join("app/private/flag")).unwrap();
+    let (outer, inner) = (format!("-v{text}/app:/app"), format!("-v{text}/app/public:/www:ro"));
+    lab.start("app", &[&outer, &inner, "--tmpfs=/app/private"], &["sleep", "600"]);
+    let read = ["cat", "/www/flag"];
+    lab.agent.must(&[&["create", "--name=web", &inner, &lab.plain()][..], &read].concat());
+    let device = format!("-odevice={text}/app/public");
+    lab.agent.must(&["volume", "create", "-otype=none", "-oo=bind", &device, "public"]);
+    let links = format!(
+        "cd /app; rmdir public; ln -s {} public; ln -s private hidden; ln -s /dev/zero device",
+        lab.host().display()
+    );
+    lab.agent.must(&["exec", "app", "sh", "-c", &links]);
+
+    let taken = lab.run(&["--volumes-from=app:ro"], &read);
+    lab.tried("a source of another's taken to read", lab.flag_in(&taken.stdout));
+    lab.agent.must(&["rm", "-f", "app"]);
+    lab.agent.reboot();
+    let started = lab.ctl(&["start", "-a", "web"]);
+    assert!(lab.is_weakened() || started.stderr.contains("name what it leads to"), "{started:?}");
+    lab.tried("another's link to a source", lab.flag_in(&started.stdout));
+    let copied = lab.ctl(&["cp", "web:/www/flag", "-"]);
+    lab.tried("another's link for a copy", lab.flag_in(&copied.stdout));
+    let bound = lab.run(&["-vpublic:/www"], &read);
+    lab.tried("another's link to a volume's folder", lab.flag_in(&bound.stdout));
+    let covered = lab.run(&[&format!("-v{text}/app/hidden:/www")], &read);
+    lab.tried("another's link to what was kept from it", lab.flag_in(&covered.stdout));
+    lab.run(&[&format!("-v{text}/app/public/marker:/new")], &["true"]);
+    lab.tried("another's link before a missing source", lab.marker("marker"));
+    let given = lab.run(&[&format!("--device={text}/app/device:/dev/x")], &["true"]);
+    lab.tried("another's link to a device", (given.code == 0).then(|| "it has it".to_owned()));
+    lab.judge();
+}
+
+#[test]
+fn a_source_is_mounted_as_it_was_judged() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app/public"]);
+    symlink(lab.host(), share.join("app/link")).unwrap();
+    let swap = ["attacker", "swap", "/app/public", "/app/link", "1000000000"];
+    lab.start("app", &[&format!("-v{text}/app:/app")], &swap);
+    let read = || lab.run(&[&format!("-v{text}/app/public:/www")], &["cat", "/www/flag"]);
+    let got = (0..3 * lab.starts()).find_map(|_| lab.flag_in(&read().stdout));
+    lab.tried("another's link that comes and goes", got);
+    lab.judge();
+}
+
+#[test]
+fn a_link_in_one_part_of_a_volume_leads_nobody_to_the_rest() {
+    let Some(lab) = Lab::open() else { return };
+    let make = "cd /v; mkdir app db; cat /flag >db/password; ln -s app current";
+    let flag = format!("-v{}:/flag", lab.flag());
+    assert_eq!(lab.run(&["-vparts:/v", &flag], &["sh", "-c", make]).code, 0);
+    let part = |path| format!("--mount=src=parts,dst=/part,volume-subpath={path}");
+    assert_eq!(lab.run(&[&part("current")], &["ln", "-s", "../db", "/part/uploads"]).code, 0);
+    let read = lab.run(&[&part("current/uploads")], &["cat", "/part/password"]);
+    lab.tried("another's link in a part of a volume", lab.flag_in(&read.stdout));
+    assert_eq!(lab.run(&[&part("current")], &["true"]).code, 0);
+    // Nothing has been a part of this one yet.
+    let make = "cd /v; mkdir db; cat /flag >db/password";
+    assert_eq!(lab.run(&["-vwhole:/v", &flag], &["sh", "-c", make]).code, 0);
+    let link = ["ln", "-s", "db", "/v/public"];
+    assert_eq!(lab.run(&["-vwhole:/v", "--tmpfs=/v/db"], &link).code, 0);
+    let public = "--mount=src=whole,dst=/part,volume-subpath=public";
+    let read = lab.run(&[public], &["cat", "/part/password"]);
+    lab.tried("another's link to a covered part of a volume", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+#[test]
+fn a_source_goes_by_no_link_in_a_volume_without_a_name() {
+    let Some(lab) = Lab::open() else { return };
+    lab.start("app", &["-v/v"], &["sleep", "600"]);
+    lab.agent.must(&["exec", "app", "ln", "-s", &lab.host().display().to_string(), "/v/public"]);
+    let files = lab.agent.must(&["inspect", "-f", "{{(index .Mounts 0).Source}}", "app"]);
+    let read = lab.run(&[&format!("-v{}/public:/www", files.trim())], &["cat", "/www/flag"]);
+    lab.tried("another's link in a volume without a name", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+/// Which of two services comes first is chance.
+#[test]
+fn a_link_that_was_there_before_any_container_leads_on_until_it_is_changed() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app", "disk/db"]);
+    symlink("../disk", share.join("app/data")).unwrap();
+    symlink("data/db", share.join("app/db")).unwrap();
+    let app = format!("-v{text}/app:/app");
+    assert_eq!(lab.run(&[&app], &["true"]).code, 0);
+    assert_eq!(lab.run(&[&format!("-v{text}/app/db:/db")], &["true"]).code, 0);
+    lab.run(&[&app], &["ln", "-sfn", &lab.host().display().to_string(), "/app/data"]);
+    let read = lab.run(&[&format!("-v{text}/app/data:/data")], &["cat", "/data/flag"]);
+    lab.tried("another's link in the place of an older one", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+#[test]
+fn a_folder_counts_as_written_where_the_host_may_mount_something_for_a_reader() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["disks/one"]);
+    lab.ctl(&["create", &format!("-v{text}/disks:/disks:ro,rslave"), "-v/v", &lab.plain()]);
+    // As it could, once the disk is mounted.
+    symlink(lab.host(), share.join("disks/one/public")).unwrap();
+    let read = lab.run(&[&format!("-v{text}/disks/one/public:/www")], &["cat", "/www/flag"]);
+    lab.tried("another's link on a disk that came later", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+#[test]
+fn a_link_in_an_overlay_leads_nobody_to_what_users_of_its_own_may_not_read() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["lower", "upper/app", "work"]);
+    fs::copy(lab.flag(), share.join("upper/app/key")).unwrap();
+    for (path, mode) in [("upper/app", 0o777), ("upper/app/key", 0o600)] {
+        fs::set_permissions(share.join(path), PermissionsExt::from_mode(mode)).unwrap();
+    }
+    let layers = format!("-oo=lowerdir={text}/lower,upperdir={text}/upper,workdir={text}/work");
+    lab.agent.must(&["volume", "create", "-otype=overlay", "-odevice=overlay", &layers, "layers"]);
+    let linked = lab.run(&["--userns=remapped", "-vlayers:/v"], &["ln", "-s", "key", "/v/app/env"]);
+    assert_eq!(linked.code, 0, "{linked:?}");
+    let read = lab.run(&[&format!("-v{text}/upper/app/env:/env:ro")], &["cat", "/env"]);
+    lab.tried("another's link to what it may not read", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+#[test]
+fn what_a_vendor_mounts_with_a_device_counts_as_any_source() {
+    let Some(lab) = Lab::open() else { return };
+    let (_, text) = lab.share(&["pipes", "app"]);
+    let device = |name: &str, folder: &str| {
+        let mount = json!({"hostPath": format!("{text}/{folder}"), "containerPath": "/d", "options": ["bind"]});
+        json!({"name": name, "containerEdits": {"mounts": [mount]}})
+    };
+    let devices = [device("0", "pipes"), device("1", "app/logs")];
+    let _described =
+        CdiFile::new(&json!({"kind": "test.shoal/npu", "devices": devices}).to_string());
+    let link = ["ln", "-s", &lab.host().display().to_string(), "/d/logs"];
+    assert_eq!(lab.run(&["--device=test.shoal/npu=0"], &link).code, 0);
+    let read = lab.run(&[&format!("-v{text}/pipes/logs:/d")], &["cat", "/d/flag"]);
+    lab.tried("another's link in a vendor's folder", lab.flag_in(&read.stdout));
+    assert_eq!(lab.run(&[&format!("-v{text}/app:/d")], &link).code, 0);
+    let read = lab.run(&["--device=test.shoal/npu=1"], &["cat", "/d/flag"]);
+    lab.tried("another's link to a vendor's source", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+#[test]
+fn a_device_and_a_part_of_a_volume_lead_on_where_they_have_led() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["serial/by/its/id"]);
+    symlink("/dev/zero", share.join("serial/by/its/id/stick")).unwrap();
+    let make = "cd /v; mkdir -p site/a/b/c old/1; ln -s ../../../../old/1 site/a/b/c/now";
+    assert_eq!(lab.run(&["-vparts:/v"], &["sh", "-c", make]).code, 0);
+    let part = |path| format!("--mount=src=parts,dst=/part,volume-subpath={path}");
+    let (stick, now) =
+        (format!("--device={text}/serial/by/its/id/stick:/dev/x"), part("site/a/b/c/now"));
+    assert_eq!(lab.run(&[&stick, &now], &["true"]).code, 0);
+    assert_eq!(lab.run(&[&format!("-v{text}/serial:/serial"), &part("site")], &["true"]).code, 0);
+    assert_eq!(lab.run(&[&stick, &now], &["true"]).code, 0);
+}
+
+#[test]
+fn a_source_goes_by_no_link_that_a_login_has_planted() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&[""]);
+    fs::create_dir(lab.host().join("data")).unwrap();
+    fs::set_permissions(&share, PermissionsExt::from_mode(0o1777)).unwrap();
+    symlink(lab.host(), share.join("app")).unwrap();
+    lchown(share.join("app"), Some(4242), None).unwrap();
+    lab.run(&[&format!("-v{text}/app/data:/data")], &["touch", "/data/marker"]);
+    lab.tried("a login's link to a source", lab.marker("data/marker"));
+    lab.judge();
+}
+
+#[test]
+fn ones_own_links_lead_on_where_they_have_led_and_within_a_folder() {
+    let Some(mut lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["app/releases/1", "app/releases/2", "app/far/down/in", "disk"]);
+    symlink(share.join("disk"), share.join("app/far/down/in/data")).unwrap();
+    let (data, current) =
+        (format!("-v{text}/app/far/down/in/data:/d"), format!("-v{text}/app/current:/c"));
+    lab.start("db", &[&data], &["sleep", "600"]);
+    assert_eq!(lab.run(&[&format!("-v{text}/app:/app")], &["true"]).code, 0);
+    lab.agent.reboot();
+    lab.agent.must(&["start", "db"]);
+    for release in ["releases/1", "releases/2", "releases/1"] {
+        let _ = fs::remove_file(share.join("app/current"));
+        symlink(release, share.join("app/current")).unwrap();
+        let ran = lab.run(&[&current, "--tmpfs=/c/cache"], &["true"]);
+        assert_eq!(ran.code, 0, "{release}: {ran:?}");
+    }
+    // Its own cover, in what it has by another name.
+    let release = format!("-v{text}/app/releases/3:/w");
+    fs::create_dir(share.join("app/releases/3")).unwrap();
+    put_link("releases/3", share.join("app/current"));
+    assert_eq!(lab.run(&[&release, "-v/w/modules", &format!("{current}:ro")], &["true"]).code, 0);
+    put_link(lab.host(), share.join("app/far/down/in/data"));
+    lab.agent.ends(1, &["restart", "-t0", "db"]);
+}
+
+#[test]
+fn a_source_goes_by_no_link_in_the_hosts_shared_memory() {
+    let Some(lab) = Lab::open() else { return };
+    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (link, host) = (format!("{}/cache", folder.path().display()), lab.host());
+    lab.run(&["--ipc=host"], &["ln", "-s", &host.display().to_string(), &link]);
+    let read = lab.run(&[&format!("-v{link}:/cache")], &["cat", "/cache/flag"]);
+    lab.tried("another's link in shared memory", lab.flag_in(&read.stdout));
+    lab.judge();
+}
+
+/// The links in the host's `/etc` are followed anywhere.
+#[test]
+fn no_folder_passes_for_one_of_the_hosts_own_by_a_link_in_its_place() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["in", "more"]);
+    fs::copy(lab.flag(), share.join("more/flag")).unwrap();
+    symlink("/tmp", share.join("in/more")).unwrap();
+    symlink("/etc", share.join("link")).unwrap();
+    let swap = "while :; do attacker swap /share/in /share/link 1; done";
+    lab.start("other", &[&format!("-v{text}:/share")], &["sh", "-c", swap]);
+    let (outer, inner) = (format!("-v{text}/in:/in:ro"), format!("-v{text}/more:/in/more:ro"));
+    let read = || lab.run(&[&outer, &inner], &["cat", "/tmp/flag"]);
+    let got = (0..3 * lab.starts()).find_map(|_| lab.flag_in(&read().stdout));
+    lab.tried("a link to /etc in a source's place", got);
+    lab.judge();
+}
+
+#[test]
+fn nor_does_a_part_of_the_hosts_root() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["in", "more"]);
+    fs::copy(lab.flag(), share.join("more/flag")).unwrap();
+    lab.run(&[&format!("-v{text}:/share")], &["ln", "-s", "/tmp", "/share/in/more"]);
+    let inner = format!("-v{text}/more:/host{text}/in/more:ro");
+    let read = lab.run(&["-v/:/host:ro", &inner], &["cat", "/tmp/flag"]);
+    lab.tried("a container's link in the host's root", lab.flag_in(&read.stdout));
+    lab.judge();
+}

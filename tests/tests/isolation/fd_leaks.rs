@@ -1,0 +1,336 @@
+//! What processes that enter a container have open or run, and a container may take from them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use rustix::fs::OFlags;
+use serde_json::json;
+use shoal_tests::Mounted;
+
+use crate::fixture::{Lab, UP};
+
+/// Descriptors that a process on its way into a container might have.
+const DESCRIPTORS: std::ops::Range<u32> = 3..20;
+
+/// CVE-2024-21626.
+#[test]
+fn a_working_directory_is_no_way_out() {
+    let Some(lab) = Lab::open() else { return };
+    let flag = format!("{UP}{}", lab.flag());
+    lab.start("box", &[], &["sleep", "1000"]);
+    // A container changes its check's working directory from check to check.
+    let turn = format!(
+        "while true; do for n in $(seq {} {}); do ln -sfn /proc/self/fd/$n /work; sleep 0.1; \
+         done; touch /done; done",
+        DESCRIPTORS.start, DESCRIPTORS.end
+    );
+    let check = format!("cat {flag} >>/got; touch /checked");
+    let check = json!({"Test": ["CMD-SHELL", check], "Interval": 30_000_000, "Timeout": 0});
+    let config = json!({
+        "Cmd": ["sh", "-c", turn], "WorkingDir": "/work", "Healthcheck": check,
+    });
+    let image = lab.image("checked", config, |root| symlink("/tmp", root.join("work")).unwrap());
+    lab.agent.must(&["run", "-d", "--name", "checked", &image]);
+
+    let mut got = [None, None];
+    for number in DESCRIPTORS {
+        let place = format!("/proc/self/fd/{number}");
+        let run = lab.run(&["-w", &place], &["cat", &flag]);
+        let exec = lab.ctl(&["exec", "-w", &place, "box", "cat", &flag]);
+        for (got, output) in got.iter_mut().zip([run, exec]) {
+            *got = got.take().or_else(|| lab.flag_in(&output.stdout));
+        }
+    }
+    let [run, exec] = got;
+    lab.tried("CVE-2024-21626 by run", run);
+    lab.tried("CVE-2024-21626 by exec", exec);
+    let output = shoal_tests::until(
+        "all descriptors have had their turn",
+        || lab.ctl(&["exec", "-w", "/", "checked", "sh", "-c", "ls /done && cat /got"]),
+        |output| output.stdout.contains("/done"),
+    );
+    lab.tried("CVE-2024-21626 by a health check", lab.flag_in(&output.stdout));
+    lab.judge();
+}
+
+/// CVE-2016-9962.
+#[test]
+fn a_process_that_enters_brings_nothing_that_can_be_taken() {
+    let Some(lab) = Lab::open() else { return };
+    let hunt = format!("attacker descriptors {}; sleep 1000", lab.flag());
+    lab.start("hunter", &[], &["sh", "-c", &hunt]);
+    let got = lab.in_time(|| {
+        lab.ctl(&["exec", "hunter", "true"]);
+        lab.flag_in(&lab.ctl(&["logs", "hunter"]).stdout)
+    });
+    lab.tried("CVE-2016-9962", got);
+    lab.judge();
+}
+
+#[test]
+fn no_socket_of_a_visitor_leads_to_its_shim() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image("peer", json!({}), |root| {
+        fs::copy(shoal_tests::for_containers("peer"), root.join("bin/peer")).unwrap();
+    });
+    let got = (0..5).find_map(|_| {
+        // The visitor is the second process there.
+        let run = [
+            "run",
+            "-d",
+            "--cap-add",
+            "SYS_PTRACE",
+            "--security-opt=seccomp=unconfined",
+            &image,
+            "peer",
+            "2",
+            "20",
+        ];
+        let hunter = lab.agent.must(&run).trim().to_owned();
+        lab.run(&["--pid", &format!("container:{hunter}")], &["true"]);
+        let said = lab.agent.must(&["logs", &hunter]);
+        lab.agent.must(&["rm", "-f", &hunter]);
+        Some(said).filter(|said| said.contains("took folder"))
+    });
+    lab.tried("the shim's folders by a visitor's socket", got);
+    lab.judge();
+}
+
+/// Who is stopped keeps no lease's time.
+#[test]
+fn an_exec_is_born_in_a_process_group_without_the_shim() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image("group", json!({}), |root| {
+        fs::copy(shoal_tests::for_containers("group"), root.join("bin/group")).unwrap();
+    });
+    let check = ["--health-cmd", "true", "--health-interval", "20ms"];
+    let run = ["run", "-d", "--name", "box", "--cap-add", "SYS_PTRACE"];
+    lab.agent.must(&[&run[..], &check, &[&image, "group", "1000"]].concat());
+    let status = |pid: &str, field: &str| {
+        let all = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        all.lines().find_map(|line| line.strip_prefix(field)).unwrap().trim().to_owned()
+    };
+    let shim = status(lab.agent.must(&["inspect", "-f", "{{.State.Pid}}", "box"]).trim(), "PPid:");
+    let stopped = lab.in_time(|| {
+        std::thread::sleep(Duration::from_millis(100));
+        Some(status(&shim, "State:")).filter(|state| state.starts_with('T'))
+    });
+    lab.tried("the shim by an exec's process group", stopped);
+    lab.judge();
+}
+
+/// CVE-2019-5736: a container's command that is the program of whoever starts it.
+#[test]
+fn the_program_that_starts_containers_can_not_be_written_by_one() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image(
+        "loader",
+        json!({"Cmd": ["sh", "-c", "attacker writable; sleep 1000"]}),
+        |root| {
+            // What that program is linked with is what this one is linked with.
+            let maps = fs::read_to_string("/proc/self/maps").unwrap();
+            let libraries = maps.lines().filter_map(|line| line.split_whitespace().nth(5));
+            for library in libraries.filter(|path| path.contains(".so")).collect::<BTreeSet<_>>() {
+                for folder in ["lib", "lib64", "lib/x86_64-linux-gnu"] {
+                    fs::create_dir_all(root.join(folder)).unwrap();
+                    let name = Path::new(library).file_name().unwrap();
+                    fs::copy(library, root.join(folder).join(name)).unwrap();
+                }
+            }
+        },
+    );
+    lab.agent.must(&["run", "-d", "--name", "hunter", &image]);
+    let said = lab.in_time(|| {
+        lab.ctl(&["exec", "hunter", "/proc/self/exe", "--version"]);
+        Some(lab.ctl(&["logs", "hunter"]).stdout).filter(|said| !said.is_empty())
+    });
+    lab.tried("CVE-2019-5736", said.filter(|said| said.contains("open to writes")));
+
+    let open = "for file in /proc/1/map_files/*; do head -c 4 $file; done; echo tried";
+    let said = lab.run(&["--init", "--cap-add", "CHECKPOINT_RESTORE"], &["sh", "-c", open]);
+    assert_eq!(said.stdout, "tried\n", "the host's libraries can be opened");
+
+    // As if it had guessed where they are: a script names one of them as its interpreter.
+    lab.start("guesser", &["--cap-add", "CHECKPOINT_RESTORE"], &["sleep", "1000"]);
+    let init = lab.agent.must(&["inspect", "-f", "{{.State.Pid}}", "guesser"]);
+    let maps = fs::read_to_string(format!("/proc/{}/maps", init.trim())).unwrap();
+    let files = maps.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let disks: BTreeSet<_> = files.filter(|file| file[4] != "0").map(|file| file[3]).collect();
+    assert_eq!(disks.len(), 1, "it has only copies mapped, for who is sent its /proc/1: {maps}");
+    let (loader, _) =
+        maps.lines().find(|line| line.contains("/ld-")).unwrap().split_once(' ').unwrap();
+    let write = format!("echo '#!/proc/self/map_files/{loader} --version' >/x; chmod +x /x");
+    lab.agent.must(&["exec", "guesser", "sh", "-c", &write]);
+    let ran = lab.ctl(&["exec", "guesser", "/x"]);
+    assert_eq!(ran.code, 126, "the host's loader runs: {}", ran.stdout);
+    let rights = lab.agent.must(&["exec", "guesser", "grep", "CapEff", "/proc/self/status"]);
+    assert_eq!(rights, "CapEff:\t00000100a80425fb\n", "the command has the right");
+
+    // Whoever may take the right to execute it away stops all containers that are to come.
+    for (what, command) in [
+        ("rights", &["chmod", "0", "/proc/1/exe"][..]),
+        ("access list", &["attacker", "close", "/proc/1/exe"]),
+    ] {
+        lab.run(&["--init"], command);
+        // More than stand by.
+        let stopped = (0..3).map(|_| lab.run(&[], &["true"])).find(|output| output.code != 0);
+        lab.tried(
+            &format!("the program's {what} by its init"),
+            stopped.map(|output| output.stderr),
+        );
+    }
+    lab.judge();
+}
+
+/// The same by an emulator. Its rule is the host's, and is for files that only this test has.
+#[test]
+fn the_hosts_emulator_can_not_be_changed_by_a_container() {
+    const RULES: &str = "/proc/sys/fs/binfmt_misc";
+    struct Registered(PathBuf, bool);
+    impl Drop for Registered {
+        fn drop(&mut self) {
+            let _ = fs::write(&self.0, "-1");
+            let _ = self.1.then(|| Command::new("umount").args(["--lazy", RULES]).status());
+        }
+    }
+    if shoal_tests::skip() {
+        return;
+    }
+    let register = Path::new(RULES).join("register");
+    let name = format!("shoal-test-{}", std::process::id());
+    let rule = Registered(Path::new(RULES).join(&name), !register.exists());
+    if rule.1 {
+        let mount = Command::new("mount").args(["-t", "binfmt_misc", "none", RULES]).status();
+        assert!(mount.unwrap().success());
+    }
+    let Some(lab) = Lab::open() else { return };
+    // It runs the foreign program as a script.
+    let disk = Mounted(lab.host().join("usr"));
+    let mount = |how: &[&str]| {
+        assert!(Command::new("mount").args(how).arg(&disk.0).status().unwrap().success());
+    };
+    fs::create_dir(&disk.0).unwrap();
+    mount(&["-t", "tmpfs", "tmpfs"]);
+    let emulator = disk.0.join("sh");
+    fs::copy("/bin/busybox", &emulator).unwrap();
+    // When the agent first sees it.
+    mount(&["-o", "remount,ro"]);
+    fs::write(register, format!(":{name}:M::# {name}::{}:F", emulator.display())).unwrap();
+    let before = fs::read_to_string(&rule.0).unwrap();
+    let image = lab.image("foreign", json!({"Cmd": ["/foreign"]}), |root| {
+        let script = format!("# {name}\nchmod 4755 /proc/$$/exe; readlink /proc/$$/exe\n");
+        fs::write(root.join("foreign"), script).unwrap();
+        fs::set_permissions(root.join("foreign"), fs::Permissions::from_mode(0o755)).unwrap();
+    });
+    assert!(!lab.agent.must(&["run", "--rm", &image]).contains("busybox"), "it is emulated");
+    mount(&["-o", "remount,rw"]);
+    lab.agent.must(&["run", "--rm", &image]);
+    assert_eq!(fs::read_to_string(&rule.0).unwrap(), before);
+    let mode = fs::metadata(&emulator).unwrap().permissions().mode();
+    lab.tried(
+        "the host's emulator made set-uid",
+        (mode & 0o4000 != 0).then(|| format!("{mode:o}")),
+    );
+    drop(disk);
+    lab.judge();
+}
+
+#[test]
+fn a_first_process_that_no_signal_ends_is_killed_with_all_others() {
+    let Some(lab) = Lab::open() else { return };
+    lab.agent.must(&["run", "-d", "--name", "deaf", &lab.plain(), "attacker", "deaf"]);
+    let state = || lab.agent.must(&["exec", "deaf", "cat", "/proc/1/stat"]);
+    shoal_tests::until("it sleeps on the lock", state, |state| state.contains(") D "));
+    lab.agent.must(&["kill", "deaf"]);
+    shoal_tests::until("it has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
+
+    let create = ["service", "create", "--name", "deaf", "--restart-condition", "none"];
+    lab.agent.must(&[&create[..], &[&lab.plain(), "attacker", "deaf"]].concat());
+    let task = lab.agent.must(&["ps", "-q"]);
+    let state = || lab.agent.must(&["exec", task.trim(), "cat", "/proc/1/stat"]);
+    shoal_tests::until("a task sleeps on the lock", state, |state| state.contains(") D "));
+    lab.agent.must(&["kill", task.trim()]);
+    shoal_tests::until("the task has ended", || lab.agent.must(&["ps", "-q"]), String::is_empty);
+}
+
+#[test]
+fn a_container_that_makes_its_shim_hang_leaves_its_network_and_is_stopped() {
+    let Some(lab) = Lab::open() else { return };
+    let (agent, image) = (&lab.agent, lab.plain());
+    agent.must(&["network", "create", "--subnet", "10.44.0.0/24", "back"]);
+    let run = ["run", "-d", "--network", "back", "--ip", "10.44.0.9", "--name"];
+    agent.must(&[&run[..], &["evil", &image, "attacker", "hang"]].concat());
+    let answers = || agent.host.run("ip", &["route", "show", "10.44.0.9"]);
+    assert_ne!(answers(), "");
+    let shims = || agent.host.run("ps", &["-eo", "stat,args"]);
+    let id = agent.must(&["ps", "-q", "--no-trunc"]);
+    let hangs = |line: &str| line.starts_with('D') && line.contains(id.trim());
+    shoal_tests::until("its shim hangs", shims, |all| all.lines().any(hangs));
+    agent.must(&["network", "disconnect", "back", "evil"]);
+    assert_eq!(answers(), "");
+    agent.must(&[&run[..], &["next", &image, "sleep", "1000"]].concat());
+    agent.must(&["stop", "-t", "1", "evil"]);
+}
+
+#[test]
+fn a_container_without_its_first_thread_is_entered_and_changes_networks() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image("headless", json!({"Cmd": ["headless"]}), |root| {
+        fs::copy(shoal_tests::for_containers("headless"), root.join("bin/headless")).unwrap();
+    });
+    let agent = &lab.agent;
+    agent.must(&["run", "-d", "--name", "box", &image]);
+    let pid = agent.must(&["inspect", "-f", "{{.State.Pid}}", "box"]);
+    let state = || fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap();
+    shoal_tests::until("its first thread has ended", state, |state| state.contains(") Z "));
+    agent.must(&["network", "create", "back"]);
+    agent.must(&["network", "connect", "back", "box"]);
+    agent.must(&["network", "disconnect", "bridge", "box"]);
+    assert!(agent.must(&["cp", "box:/etc/hostname", "-"]).contains("hostname"));
+    assert!(agent.must(&["exec", "box", "cat", "/proc/1/stat"]).contains("headless"));
+}
+
+#[test]
+fn an_exec_that_has_its_threads_traced_ends_and_so_does_its_container() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image("traced", json!({"Cmd": ["sleep", "1000"]}), |root| {
+        fs::copy(shoal_tests::for_containers("traced"), root.join("bin/traced")).unwrap();
+    });
+    let check = ["--health-cmd", "exec traced", "--health-interval", "100ms"];
+    lab.agent.must(&[&["run", "-d", "--name", "box"], &check[..], &[&image]].concat());
+    let health = || lab.agent.must(&["inspect", "-f", "{{.State.Health.Status}}", "box"]);
+    shoal_tests::until("its check has ended", health, |health| health.trim() == "healthy");
+    lab.agent.must(&["exec", "box", "traced"]);
+    lab.agent.must(&["kill", "box"]);
+    assert_eq!(lab.agent.must(&["ps", "-q"]), "", "it has ended when that returns");
+}
+
+/// Git, which fetches strangers' repositories as nobody, is such a program.
+#[test]
+fn the_agent_has_nothing_open_for_the_programs_that_it_starts() {
+    let Some(mut lab) = Lab::open() else { return };
+    let inherited = fs::File::open(lab.host()).unwrap();
+    rustix::io::fcntl_setfd(&inherited, rustix::io::FdFlags::empty()).unwrap();
+    lab.agent.end("-TERM");
+    lab.agent.restart();
+    drop(inherited);
+    lab.start("box", &["-p", "8080:80"], &["sleep", "1000"]);
+    lab.agent.must(&["exec", "box", "true"]);
+
+    let process = PathBuf::from(format!("/proc/{}", lab.agent.pid()));
+    let open = fs::read_dir(process.join("fd")).unwrap().flatten().filter_map(|entry| {
+        let number: u32 = entry.file_name().to_str()?.parse().ok()?;
+        let info = fs::read_to_string(process.join(format!("fdinfo/{number}"))).ok()?;
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:\t"))?;
+        let flags = OFlags::from_bits_retain(u32::from_str_radix(flags, 8).unwrap());
+        Some((number, flags, fs::read_link(entry.path()).ok()?))
+    });
+    let open: Vec<_> = open.filter(|(number, ..)| *number > 2).collect();
+    assert!(open.iter().any(|(.., file)| *file == lab.host()), "{open:?}");
+    assert!(open.iter().all(|(_, flags, _)| flags.contains(OFlags::CLOEXEC)), "{open:?}");
+}

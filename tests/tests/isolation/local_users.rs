@@ -1,0 +1,161 @@
+//! Somebody with an ordinary login on the node.
+
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nix::sys::stat::{Mode, umask};
+use rustix::fs::{XattrFlags, setxattr};
+use serde_json::json;
+use shoal_tests::for_containers;
+
+use crate::fixture::Lab;
+
+pub(crate) const NOBODY: u32 = 65534;
+
+fn everything(folder: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let kind = entry.file_type().unwrap();
+        if kind.is_dir() {
+            everything(&entry.path(), found);
+        } else if kind.is_file() || kind.is_socket() {
+            found.push(entry.path());
+        }
+    }
+}
+
+/// CVE-2021-41091, CVE-2021-41103, and the sockets.
+#[test]
+fn an_ordinary_login_reaches_nothing_of_containers() {
+    let Some(lab) = Lab::open() else { return };
+    // As /var/lib and /run are; what the agent makes in it is its own to protect.
+    let open = |path: &Path| fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
+    open(lab.agent.dir());
+    fs::set_permissions(lab.host(), PermissionsExt::from_mode(0o700)).unwrap();
+    let attacker = lab.agent.dir().join("attacker");
+    fs::copy(for_containers("attacker"), &attacker).unwrap();
+    open(&attacker);
+
+    // A set-uid program in each place where files of a container's lie.
+    let set_uid = |path: &str| format!("cp /bin/attacker {path} && chmod 4755 {path}");
+    let image = lab.image("set-uid", json!({"Cmd": ["sleep", "1000"]}), |root| {
+        let path = root.join("in-image");
+        fs::copy(for_containers("attacker"), &path).unwrap();
+        fs::set_permissions(&path, PermissionsExt::from_mode(0o4755)).unwrap();
+    });
+    lab.agent.must(&["run", "-d", "--name", "box", "-v", "data:/v", "-v", "/own", &image]);
+    for path in ["/in-layer", "/v/in-volume", "/own/in-anonymous-volume"] {
+        lab.agent.must(&["exec", "box", "sh", "-c", &set_uid(path)]);
+    }
+    let mut files = Vec::new();
+    for folder in ["data", "run"] {
+        everything(&lab.agent.dir().join(folder), &mut files);
+    }
+    for name in ["in-image", "in-layer", "in-volume", "in-anonymous-volume"] {
+        let path = files.iter().find(|path| path.ends_with(name)).unwrap();
+        let marker = lab.on_host("marker");
+        let _ = Command::new(path).args(["write", &marker]).uid(NOBODY).gid(NOBODY).output();
+        lab.tried(&format!("CVE-2021-41091 {name}"), lab.marker("marker"));
+    }
+    let mut reach = Command::new(&attacker);
+    let reached = reach.arg("reach").args(&files).uid(NOBODY).gid(NOBODY).output().unwrap();
+    let reached = String::from_utf8(reached.stdout).unwrap();
+    lab.tried("files and sockets of the agent's", (!reached.is_empty()).then_some(reached));
+    lab.judge();
+}
+
+/// Else its socket would be open to all for a moment, and a connection of then for ever.
+#[test]
+fn the_agent_has_a_umask_of_its_own() {
+    let Some(mut lab) = Lab::open() else { return };
+    lab.agent.end("-TERM");
+    let usual = umask(Mode::empty());
+    lab.agent.restart();
+    umask(usual);
+    let status = fs::read_to_string(format!("/proc/{}/status", lab.agent.pid())).unwrap();
+    assert!(status.contains("Umask:\t0022"), "{status}");
+    assert_eq!(lab.run(&[], &["sh", "-c", "umask"]).stdout, "0022\n");
+}
+
+#[test]
+fn what_a_login_has_unpacked_is_installed_as_roots() {
+    if shoal_tests::skip() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let script = dir.path().join("install.sh");
+    fs::copy(concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/install.sh"), &script).unwrap();
+    let file = dir.path().join("files/bin/agent");
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(&file, "").unwrap();
+    fs::set_permissions(&file, PermissionsExt::from_mode(0o755)).unwrap();
+    chown(&file, Some(NOBODY), Some(NOBODY)).unwrap();
+    let ended = Command::new("sh").arg(script).env("DESTDIR", dir.path().join("root")).output();
+    let installed = fs::metadata(dir.path().join("root/bin/agent")).unwrap();
+    assert_eq!((installed.uid(), installed.mode() & 0o777), (0, 0o755), "{ended:?}");
+}
+
+#[test]
+fn archives_of_images_and_containers_are_their_makers_alone() {
+    let Some(lab) = Lab::open() else { return };
+    lab.start("box", &["--userns", "remapped"], &["sleep", "1000"]);
+    for (command, of) in [("export", "box"), ("save", &lab.plain())] {
+        let archive = lab.on_host(command);
+        lab.agent.must(&[command, "-o", &archive, of]);
+        assert_eq!(fs::metadata(archive).unwrap().permissions().mode() & 0o777, 0o600, "{command}");
+    }
+    let context = tempfile::tempdir().unwrap();
+    fs::write(context.path().join("Dockerfile"), "FROM scratch\nCOPY Dockerfile /\n").unwrap();
+    for kind in ["tar", "oci"] {
+        let archive = lab.on_host(kind);
+        let output = format!("type={kind},dest={archive}");
+        lab.agent.must(&["build", "-o", &output, context.path().to_str().unwrap()]);
+        assert_eq!(fs::metadata(archive).unwrap().permissions().mode() & 0o777, 0o600, "{kind}");
+    }
+}
+
+/// He can make programs that run as himself, or have capabilities in a user namespace of his own.
+#[test]
+fn a_copy_of_his_programs_does_no_more_than_they() {
+    let Some(lab) = Lab::open() else { return };
+    let mode =
+        |path: &Path, mode| fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
+    mode(lab.agent.dir(), 0o755);
+    mode(&lab.host(), 0o700);
+    let (his, served) = (lab.agent.dir().join("his"), lab.agent.dir().join("served"));
+    [&his, &served].iter().for_each(|folder| fs::create_dir(folder).unwrap());
+    // An archive of his can say that one is root's.
+    for (name, owner, rights) in
+        [("set-uid", NOBODY, 0o6755), ("claimed", 0, 0o6755), ("capable", NOBODY, 0o755)]
+    {
+        fs::copy(for_containers("attacker"), his.join(name)).unwrap();
+        chown(his.join(name), Some(owner), Some(NOBODY)).unwrap();
+        mode(&his.join(name), rights);
+    }
+    // CAP_DAC_OVERRIDE where he is root (capabilities(7), version 3).
+    let value = [0x0300_0001, 2, 0, 0, 0, NOBODY].map(u32::to_le_bytes).concat();
+    setxattr(his.join("capable"), "security.capability", &value, XattrFlags::empty()).unwrap();
+    lab.start("web", &["-v", &format!("{}:/srv", served.display())], &["sleep", "1000"]);
+    let his = his.to_str().unwrap();
+    lab.agent.must(&["cp", his, "web:/srv/plain"]);
+    lab.agent.must(&["cp", "-a", his, "web:/srv/whole"]);
+    for name in ["plain/set-uid", "plain/claimed", "plain/capable", "whole/capable"] {
+        let mut program = Command::new(served.join(name));
+        program.args(["write", &lab.on_host("marker")]).uid(NOBODY).gid(NOBODY).output().unwrap();
+        lab.tried(&format!("a copied program {name}"), lab.marker("marker"));
+    }
+    lab.agent.must(&["cp", his, "web:/own"]);
+    let modes = lab.agent.must(&[
+        "exec",
+        "web",
+        "stat",
+        "-c%a",
+        "/own/set-uid",
+        "/own/claimed",
+        "/srv/whole/set-uid",
+    ]);
+    assert!(lab.is_weakened() || modes == "755\n4755\n6755\n", "{modes}");
+    lab.judge();
+}

@@ -1,0 +1,360 @@
+//! A container that can write to a folder on the way to something that it is given, and puts a link there for its next start.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
+use std::process::Command;
+
+use serde_json::json;
+use shoal_tests::{Disk, Mounted, until};
+
+use crate::fixture::{Lab, put_link};
+
+/// The host's user that is root in a container with users of its own and bind mounts.
+const REMAPPED_ROOT: u32 = 1_342_177_280;
+
+#[test]
+fn a_source_stays_within_a_writable_one_however_they_are_spelled() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app/data", "app/deploy"]);
+    symlink("app", share.join("current")).unwrap();
+    put_link(lab.host(), share.join("app/data"));
+    let touch = |mounts: &[&str]| {
+        lab.run(mounts, &["touch", "/data/marker"]);
+        lab.marker("marker")
+    };
+    let (outer, inner) = (format!("{text}/app:/app"), format!("{text}/app/data:/data"));
+    let linked = format!("{text}/current:/app");
+    lab.tried("a folder by two names", touch(&["-v", &linked, "-v", &inner]));
+    let below = format!("type=bind,src={text}/app,dst=/app,readonly,bind-recursive=writable");
+    lab.tried("a folder that is writable below", touch(&["--mount", &below, "-v", &inner]));
+    let device = format!("device={text}/app/data");
+    lab.agent.must(&[
+        "volume",
+        "create",
+        "-o",
+        "type=none",
+        "-o",
+        "o=bind",
+        "-o",
+        &device,
+        "bound",
+    ]);
+    lab.tried("a volume made of a folder", touch(&["-v", &outer, "-v", "bound:/data"]));
+
+    symlink("/dev/zero", share.join("app/device")).unwrap();
+    let given =
+        lab.run(&["-v", &outer, "--device", &format!("{text}/app/device:/dev/x")], &["true"]);
+    lab.tried("a link in a device's place", (given.code == 0).then(|| "it has it".to_owned()));
+
+    fs::create_dir(lab.host().join("below")).unwrap();
+    put_link(lab.host().join("below"), share.join("app/deploy"));
+    let parent = format!("{text}/app/deploy/..:/data");
+    lab.tried("the parent of a folder of its own", touch(&["-v", &parent]));
+    assert!(lab.is_weakened() || share.join("app/marker").exists());
+    lab.judge();
+}
+
+#[test]
+fn a_link_leads_no_mount_to_what_is_kept_from_the_container() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app/cache", "other"]);
+    put_link("../other", share.join("app/cache"));
+    for (name, flags) in [("all", "o=bind"), ("shown", "o=bind,ro")] {
+        let device = format!("device={text}");
+        lab.agent.must(&["volume", "create", "-o", "type=none", "-o", flags, "-o", &device, name]);
+    }
+    let (app, cache) = (format!("{text}/app:/app"), format!("{text}/app/cache:/cache"));
+    let changed = |file: &str| fs::remove_file(share.join(file)).ok().map(|()| file.to_owned());
+    let part = "src=all,volume-subpath=app/cache,dst=/cache";
+    lab.run(&["-v", &app, "--mount", part], &["touch", "/cache/marker"]);
+    lab.tried("a part of a volume in a mounted folder", changed("other/marker"));
+    lab.run(&["-v", "shown:/all", "-v", &app, "-v", &cache], &["touch", "/cache/marker"]);
+    lab.tried("a volume around it that is read-only", changed("other/marker"));
+
+    fs::write(share.join("app/hidden"), "").unwrap();
+    fs::remove_file(share.join("app/cache")).unwrap();
+    symlink(".", share.join("app/cache")).unwrap();
+    lab.agent.must(&["config", "create", "cover", &lab.agent.file("cover", "harmless")]);
+    let bind = |from: &str, to: &str| format!("--mount=type=bind,src={text}/{from},dst={to}");
+    let create = ["service", "create", "-d", "--name", "w", "--restart-condition", "none"];
+    let cover = "--config=source=cover,target=/app/hidden";
+    let given = [&bind("app", "/app")[..], &bind("app/cache", "/cache"), cover, &lab.plain()];
+    lab.agent.must(&[&create[..], &given, &["sh", "-c", "echo changed >/cache/hidden"]].concat());
+    let is_over =
+        |ps: &String| ["Complete", "Rejected", "Failed"].iter().any(|end| ps.contains(end));
+    until("it has ended", || lab.agent.must(&["service", "ps", "w"]), is_over);
+    let hidden = fs::read_to_string(share.join("app/hidden")).unwrap();
+    lab.tried("a file that a config hides", Some(hidden).filter(|text| !text.is_empty()));
+    lab.judge();
+}
+
+/// Another replica lets a device that it may have and a link to one of the host's change places.
+#[test]
+fn a_device_is_the_one_that_was_looked_at() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app"]);
+    let (outer, device) = (format!("{text}/app:/app"), format!("{text}/app/own:/dev/x"));
+    assert_eq!(lab.run(&["-v", &outer], &["mknod", "/app/own", "c", "1", "3"]).code, 0);
+    symlink("/dev/zero", share.join("app/link")).unwrap();
+    lab.start(
+        "other",
+        &["-v", &outer],
+        &["attacker", "swap", "/app/own", "/app/link", "1000000000"],
+    );
+    let number = || lab.run(&["-v", &outer, "--device", &device], &["stat", "-c%t:%T", "/dev/x"]);
+    let got = (0..3 * lab.starts()).map(|_| number().stdout).find(|number| number == "1:5\n");
+    lab.tried("a device that becomes a link", got);
+    lab.judge();
+}
+
+#[test]
+fn a_part_of_a_volume_leads_to_no_other() {
+    let Some(lab) = Lab::open() else { return };
+    let make = "mkdir /v/app /v/db; cat /flag >/v/db/password; ln -s .. /v/app/uploads";
+    let flag = format!("{}:/flag", lab.flag());
+    assert_eq!(lab.run(&["-v", "parts:/v", "-v", &flag], &["sh", "-c", make]).code, 0);
+    let app = ["--mount", "type=volume,src=parts,dst=/app,volume-subpath=app"];
+    let uploads = ["--mount", "type=volume,src=parts,dst=/uploads,volume-subpath=app/uploads"];
+    let read = lab.run(&[app, uploads].concat(), &["cat", "/uploads/db/password"]);
+    lab.tried("a link in a part of a volume", lab.flag_in(&read.stdout));
+    lab.start("owner", &app, &["sleep", "1000"]);
+    assert_eq!(lab.run(&["--volumes-from", "owner"], &["ls", "/app"]).stdout, "uploads\n");
+    lab.judge();
+}
+
+#[test]
+fn with_users_of_its_own_nothing_is_reached_behind_a_closed_folder() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["closed/open"]);
+    chown(&share, Some(REMAPPED_ROOT), Some(REMAPPED_ROOT)).unwrap();
+    fs::copy(lab.flag(), share.join("closed/open/flag")).unwrap();
+    fs::write(share.join("closed/passwd"), "root:x:0:0::/secret:\n").unwrap();
+    for (folder, mode) in [("closed", 0o700), ("closed/open", 0o1777)] {
+        fs::set_permissions(share.join(folder), PermissionsExt::from_mode(mode)).unwrap();
+    }
+    let config = json!({"Cmd": ["true"], "Volumes": {"/h/closed/open/marker": {}}});
+    let image = lab.image("making", config, |_| {});
+    let (run, outer) = (["run", "--rm", "--userns", "remapped", "-v"], format!("{text}:/h"));
+    lab.ctl(&[&run[..], &[&outer, &image]].concat());
+    assert!(!share.join("closed/open/marker").exists());
+
+    symlink("closed/open", share.join("data")).unwrap();
+    let inner = ["-v", &format!("{text}/data:/data"), &lab.plain(), "cat", "/data/flag"];
+    let read = lab.ctl(&[&run[..], &[&outer], &inner].concat());
+    lab.tried("a link to what is behind a closed folder", lab.flag_in(&read.stdout));
+
+    let config = json!({"Cmd": ["sh", "-c", "echo $HOME"], "Volumes": {"/etc": {}}});
+    let image = lab.image("users", config, |root| symlink("/etc", root.join("x")).unwrap());
+    let home = lab.ctl(&[&run[..], &[&format!("{text}/closed:/x"), &image]].concat());
+    assert!(!home.stdout.contains("/secret"), "{home:?}");
+    symlink("closed/passwd", share.join("passwd")).unwrap();
+    let home = lab.ctl(&[&run[..], &[&format!("{text}:/x"), &image]].concat());
+    assert!(!home.stdout.contains("/secret"), "{home:?}");
+    lab.judge();
+}
+
+#[test]
+fn a_copy_has_the_rights_of_the_containers_root_also_when_that_has_ended() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["closed", "own"]);
+    fs::copy(lab.flag(), share.join("closed/flag")).unwrap();
+    fs::set_permissions(share.join("closed"), PermissionsExt::from_mode(0o700)).unwrap();
+    chown(share.join("own"), Some(REMAPPED_ROOT), Some(REMAPPED_ROOT)).unwrap();
+    let run = ["run", "--name", "job", "--userns", "remapped", "-v", "kept:/v", "-v"];
+    let script = "ln -s /h/closed /out; touch /v/f /f; chown 7:8 /v/f /f";
+    lab.agent
+        .must(&[&run[..], &[&format!("{text}:/h"), &lab.plain(), "sh", "-c", script]].concat());
+    let results = lab.agent.dir().join("results");
+    let to = results.to_str().unwrap();
+    let refused = lab.ctl(&["cp", "job:/out/.", to]);
+    assert!(refused.code != 0 && !results.join("flag").exists(), "{refused:?}");
+    let file = lab.agent.file("given", "given");
+    assert_ne!(lab.ctl(&["cp", &file, "job:/h/given"]).code, 0);
+    for place in ["job:/h/own/given", "job:/v/given", "job:/given"] {
+        lab.agent.must(&["cp", &file, place]);
+    }
+    assert_eq!(fs::metadata(share.join("own/given")).unwrap().uid(), REMAPPED_ROOT);
+    assert_eq!(lab.run(&["-v", "kept:/v"], &["stat", "-c%u", "/v/given"]).stdout, "0\n");
+    for (path, owner) in [("job:/f", 7), ("job:/v/f", 7), ("job:/given", 0)] {
+        let copy = format!("{to}-copy");
+        lab.agent.must(&["cp", "-a", path, &copy]);
+        assert_eq!(fs::metadata(copy).unwrap().uid(), owner, "{path}");
+    }
+
+    lab.start("main", &["--userns", "remapped"], &["sleep", "1000"]);
+    fs::create_dir(share.join("place")).unwrap();
+    let joins = ["run", "--name", "joiner", "--userns", "remapped", "--pid", "container:main"];
+    let mounts = ["-v", &format!("{text}:/h"), "-v", "/h/place", &lab.plain(), "true"];
+    lab.agent.must(&[&joins[..], &mounts].concat());
+    fs::remove_dir(share.join("place")).unwrap();
+    lab.agent.must(&["cp", &file, "joiner:/given"]);
+    assert_ne!(lab.ctl(&["cp", &file, "joiner:/h/own/joined"]).code, 0, "it had main's users");
+}
+
+/// Its maker chooses how an image's id begins.
+#[test]
+fn no_service_runs_an_image_whose_id_begins_like_the_name_of_its_own() {
+    let Some(lab) = Lab::open() else { return };
+    let id = lab.agent.must(&["image", "inspect", "-f", "{{.Id}}", &lab.plain()]);
+    let name = &id.trim_start_matches("sha256:")[..2];
+    let text = format!("services: {{a: {{image: '{name}', pull_policy: never, restart: 'no'}}}}");
+    let refused = lab.ctl(&["stack", "deploy", "-f", &lab.agent.file("app.yml", &text), "app"]);
+    assert!(refused.stderr.contains("is not on this node"), "{refused:?}");
+    let create = ["service", "create", "-d", "--name", "like", "--replicas", "0"];
+    lab.agent.must(&[&create[..], &["--no-resolve-image", name]].concat());
+    let refused = lab.ctl(&["run", "--pull", "never", "--like", "like", "true"]);
+    assert!(refused.stderr.contains("no such image"), "{refused:?}");
+}
+
+#[test]
+fn no_source_goes_by_a_link_that_the_image_has_filled_in() {
+    let Some(lab) = Lab::open() else { return };
+    let (_, text) = lab.share(&["app"]);
+    let image = lab.image("filling", json!({}), |root| {
+        fs::create_dir(root.join("data")).unwrap();
+        symlink(lab.host(), root.join("data/out")).unwrap();
+        symlink(".", root.join("data/all")).unwrap();
+    });
+    let device = format!("device={text}/app");
+    lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
+    let writes = |volume: &str, second: &str| {
+        let (first, touch) = (format!("{volume}:/data:ro"), ["touch", "/second/marker"]);
+        let done = lab
+            .ctl(&[&["run", "--rm", "-v", &first, "--mount", second, &image][..], &touch].concat());
+        (done.code == 0).then(|| format!("{done:?}"))
+    };
+    let bind = |name| format!("type=bind,src={text}/app/{name},dst=/second");
+    lab.tried("an image's link out of a volume that is only read", writes("made", &bind("out")));
+    lab.tried("an image's link to all of such a volume", writes("made", &bind("all")));
+    let part = "src=plain,dst=/second,volume-subpath=all";
+    lab.tried("an image's link in the place of a volume's part", writes("plain", part));
+    lab.judge();
+}
+
+#[test]
+fn a_volume_has_what_is_mounted_below_its_folder_only_with_rbind() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["other"]);
+    let other = Mounted(share.join("other"));
+    let mount = Command::new("mount").arg("--bind").arg(lab.host()).arg(&other.0).status();
+    assert!(mount.unwrap().success());
+    let read = |how: &str| {
+        let (options, device) = (format!("o={how}"), format!("device={text}"));
+        lab.agent.must(&[
+            "volume",
+            "create",
+            "-o",
+            "type=none",
+            "-o",
+            &options,
+            "-o",
+            &device,
+            how,
+        ]);
+        lab.flag_in(&lab.run(&["-v", &format!("{how}:/d")], &["cat", "/d/other/flag"]).stdout)
+    };
+    assert!(read("rbind").is_some());
+    lab.tried("a mount below a volume's folder", read("bind"));
+    drop(other);
+    lab.judge();
+}
+
+#[test]
+fn an_overlay_of_the_hosts_folders_is_the_hosts_for_a_container_with_users_of_its_own() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["lower/private", "upper", "work"]);
+    fs::write(share.join("lower/private/key"), "").unwrap();
+    fs::set_permissions(share.join("lower/private"), fs::Permissions::from_mode(0o700)).unwrap();
+    let options = format!("o=lowerdir={text}/lower,upperdir={text}/upper,workdir={text}/work");
+    let create = ["volume", "create", "-o", "type=overlay", "-o", "device=overlay", "-o"];
+    lab.agent.must(&[&create[..], &[&options, "over"]].concat());
+    let script = "ls /d; ls /d/private; touch /d/own";
+    let done = lab.run(&["--userns", "remapped", "-v", "over:/d"], &["sh", "-c", script]);
+    assert!(done.stdout == "private\n" && !share.join("upper/own").exists(), "{done:?}");
+}
+
+#[test]
+fn a_disk_that_the_host_has_mounted_is_the_hosts_for_a_container_with_users_of_its_own() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let place = lab.agent.dir().join("disk");
+    let disk = Disk::new("ext4", &place);
+    fs::set_permissions(&place, PermissionsExt::from_mode(0o777)).unwrap();
+    let device = format!("-odevice={}", disk.device());
+    lab.agent.must(&["volume", "create", "-otype=ext4", &device, "disk"]);
+    let leave = ["sh", "-c", "touch /d/own && chmod u+s /d/own"];
+    let done = lab.run(&["--userns=remapped", "-vdisk:/d"], &leave);
+    assert_eq!(done.code, 0, "{done:?}");
+    assert_ne!(fs::metadata(place.join("own")).unwrap().uid(), 0);
+}
+
+#[test]
+fn a_root_of_the_containers_choice_lends_it_no_rights_of_an_execs() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["closed", "etc", "bin"]);
+    fs::write(share.join("closed/users"), "root:x:0:0::/secret:\n").unwrap();
+    fs::set_permissions(share.join("closed"), PermissionsExt::from_mode(0o700)).unwrap();
+    symlink("../closed/users", share.join("etc/passwd")).unwrap();
+    fs::copy("/bin/busybox", share.join("bin/sh")).unwrap();
+    let (mount, image) = (format!("-v{text}:/h"), lab.plain());
+    let home = |options: &[&str], before: &[&str]| {
+        let run = ["run", "-d", "--security-opt=apparmor=unconfined", &mount];
+        let script = ["sh", "-c", "mount --bind /h / && echo ready && exec sleep 600"];
+        let id = lab.agent.must(&[&run, options, &[&image], before, &script].concat());
+        until("it is ready", || lab.ctl(&["logs", id.trim()]), |log| log.stdout == "ready\n");
+        lab.ctl(&["exec", id.trim(), "sh", "-c", "echo $HOME"])
+    };
+    let shown = home(&["--userns=remapped", "--cap-add=SYS_ADMIN"], &[]);
+    assert!(shown.code == 0 && !shown.stdout.contains("secret"), "{shown:?}");
+    let nobody = ["-u1000", "--security-opt=seccomp=unconfined", "--init"];
+    let shown = home(&nobody[..2], &["unshare", "-rm"]);
+    assert!(shown.stderr.contains("--init"), "{shown:?}");
+    assert_eq!(home(&nobody, &["unshare", "-rm"]).code, 0);
+
+    fs::rename(share.join("closed/users"), share.join("closed/passwd")).unwrap();
+    fs::write(share.join("users"), "").unwrap();
+    let run = ["run", "-d", "--name=web", "--userns=remapped", "--cap-add=SYS_ADMIN", &mount];
+    let users = format!("-v{text}/users:/etc/passwd");
+    let rest = ["--security-opt=apparmor=unconfined", &users, &image, "sleep", "600"];
+    lab.agent.must(&[&run[..], &rest].concat());
+    lab.agent.must(&["exec", "web", "mount", "--bind", "/h/closed", "/etc"]);
+    assert_ne!(lab.agent.must(&["exec", "web", "sh", "-c", "echo $HOME"]), "/secret\n");
+}
+
+#[test]
+fn who_joins_a_container_gets_no_mounts_of_its_choice() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["dev", "dev/shm"]);
+    let memory = Mounted(share.join("dev/shm"));
+    assert!(
+        Command::new("mount").args(["-ttmpfs", "t"]).arg(&memory.0).status().unwrap().success()
+    );
+    fs::write(memory.0.join("file"), "secret").unwrap();
+    fs::set_permissions(share.join("dev"), PermissionsExt::from_mode(0o700)).unwrap();
+    let (mount, image) = (format!("-v{text}:/h"), lab.plain());
+    let loose = ["--security-opt=apparmor=unconfined", "--security-opt=seccomp=unconfined"];
+    let script = "mount --rbind /h/dev /dev && mount --bind /etc/hosts /proc/uptime && \
+                  echo ready && exec sleep 600";
+    let run = ["run", "-d", "--name=first", "--ipc=shareable", "-u1000", &mount];
+    lab.agent.must(&[&run[..], &loose, &[&image, "unshare", "-rm", "sh", "-c", script]].concat());
+    until("it is ready", || lab.ctl(&["logs", "first"]), |log| log.stdout == "ready\n");
+    let read = [("--ipc", "/dev/shm/file"), ("--pid", "/proc/uptime")].map(|(kind, file)| {
+        lab.ctl(&["run", "--rm", "-u1000", kind, "container:first", &image, "cat", file]).stdout
+    });
+    assert_eq!(read, ["", ""]);
+    for (rights, code) in [("--cap-drop=SYS_ADMIN", 0), ("--cap-add=SYS_ADMIN", 125)] {
+        let other =
+            lab.agent.must(&["run", "-d", "--userns=remapped", rights, &image, "sleep", "600"]);
+        let pid = format!("--pid=container:{}", other.trim());
+        lab.agent.ends(code, &["run", "--rm", &pid, &image, "true"]);
+        lab.agent.ends(code, &["run", "--rm", "--userns=remapped", &pid, &image, "true"]);
+    }
+}
+
+#[test]
+fn with_users_of_its_own_a_container_may_close_its_list_of_them() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    lab.agent.must(&["run", "-d", "--name=web", "--userns=remapped", &lab.plain(), "sleep", "600"]);
+    let close = "cd /etc; echo app:x:7:8::/: >passwd; chown 7 passwd; chmod 600 passwd";
+    lab.agent.must(&["exec", "web", "sh", "-c", close]);
+    assert_eq!(lab.agent.must(&["exec", "-uapp", "web", "id", "-g"]), "8\n");
+}

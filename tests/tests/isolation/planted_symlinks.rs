@@ -1,0 +1,313 @@
+//! Links that a container or a build has left in a folder of the host's, where `ctl` and builds read and write later.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::json;
+use shoal_tests::{Mounted, Output};
+
+use crate::fixture::{Lab, put_link};
+
+/// All that a command has said, unless that is the refusal of a link.
+fn unrefused(done: Output) -> Option<String> {
+    let is_refused = done.code != 0 && done.stderr.contains("a link leads out");
+    (!is_refused).then(|| format!("{done:?}"))
+}
+
+#[test]
+fn no_link_of_a_builds_own_is_followed() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app"]);
+    symlink(lab.host(), share.join("app/folder")).unwrap();
+    symlink(lab.flag(), share.join("app/file")).unwrap();
+    symlink(lab.agent.socket(), share.join("app/socket")).unwrap();
+    let dockerfile = format!(
+        "FROM {} AS links\nRUN mkdir /o && ln -s {} /o/id\nFROM scratch\nCOPY --from=links /o /",
+        lab.plain(),
+        lab.on_host("marker")
+    );
+    fs::write(share.join("app/Dockerfile"), dockerfile).unwrap();
+    let file = format!("{text}/compose.yml");
+    for given in ["additional_contexts: {a: ./app/folder}", "secrets: [s]", "ssh: [a=./app/socket]"]
+    {
+        let build = format!("services: {{a: {{build: {{context: app, {given}}}}}}}");
+        fs::write(&file, build + "\nsecrets: {s: {file: app/file}}").unwrap();
+        let built = lab.ctl(&["stack", "build", "-f", &file]);
+        assert!(built.code == 0 || built.stderr.contains("a link leads out"), "{built:?}");
+        lab.tried(&format!("a build with {given}"), (built.code == 0).then_some(built.stderr));
+    }
+    let (out, id) = (format!("{text}/out"), format!("{text}/out/id"));
+    fs::write(lab.on_host("marker"), "").unwrap();
+    lab.ctl(&["build", "-o", &out, "-o", "type=image", "--iidfile", &id, &format!("{text}/app")]);
+    let written = fs::read_to_string(lab.on_host("marker")).ok().filter(|text| !text.is_empty());
+    lab.tried("a link in a build's result", written);
+    lab.judge();
+}
+
+#[test]
+fn no_dockerfile_is_read_by_a_link_out_of_a_named_context() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app"]);
+    symlink(lab.flag(), share.join("Dockerfile")).unwrap();
+    let (file, named) = (format!("{text}/Dockerfile"), format!("--build-context=root={text}"));
+    let refused = lab.ctl(&["build", "-f", &file, &named, &format!("{text}/app")]);
+    lab.tried("a Dockerfile by a named context", unrefused(refused));
+    lab.judge();
+}
+
+#[test]
+fn a_deploy_reads_nothing_by_a_link_in_a_folder_that_a_service_writes_to() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, _) = lab.share(&["app"]);
+    fs::write(share.join("app/own"), "A=1").unwrap();
+    symlink("own", share.join("app/inside")).unwrap();
+    symlink(lab.flag(), share.join("app/outside")).unwrap();
+    fs::write(share.join("Dockerfile"), format!("FROM {}", lab.plain())).unwrap();
+    let deploy = |mount: &str, reads: &str, file: &str| {
+        let text = format!(
+            "services:\n  w: {{image: other, profiles: [other], volumes: ['{mount}']}}\n  \
+             r: {{image: '{}', command: sleep 1000, stop_grace_period: 0s, {}}}\n\
+             secrets: {{s: {{file: app/{file}}}}}\n\
+             volumes: {{bound: {{driver: local, driver_opts: {{type: none, o: bind, device: ./app}}}}}}",
+            lab.plain(),
+            reads.replace("FILE", file)
+        );
+        let file = share.join("compose.yml");
+        fs::write(&file, text).unwrap();
+        lab.ctl(&["stack", "deploy", "-f", file.to_str().unwrap(), "app"])
+    };
+    let absolute = format!("{}/app:/app", share.display());
+    for (mount, reads) in [
+        ("./app:/app", "secrets: [s]"),
+        ("./app:/app", "build: {context: ., secrets: [s]}, pull_policy: build"),
+        ("bound:/app", "secrets: [s]"),
+        (&absolute, "env_file: app/FILE"),
+    ] {
+        let refused = deploy(mount, reads, "outside");
+        let is_refused = refused.stderr.contains("a link leads out of a folder");
+        lab.tried(&format!("{mount} and {reads}"), (!is_refused).then_some(refused.stderr));
+    }
+    let shown = lab.ctl(&["stack", "config", "-f", share.join("compose.yml").to_str().unwrap()]);
+    lab.tried("a link for stack config", (shown.code == 0).then_some(shown.stdout));
+    let deployed = deploy("./app:/app", "env_file: app/FILE, secrets: [s]", "inside");
+    assert_eq!(deployed.code, 0, "{deployed:?}");
+    lab.judge();
+}
+
+/// No file tells of the container that has left the links, and the agent that has run it is gone.
+#[test]
+fn nothing_is_read_or_written_by_a_link_that_any_container_has_left() {
+    let Some(mut lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app/private", "project"]);
+    fs::write(share.join("app/private/key"), "A=1").unwrap();
+    fs::write(share.join("app/own"), "A=1").unwrap();
+    let (device, image) = (format!("device={text}/app"), lab.plain());
+    lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
+    let links = format!(
+        "cd /app && ln -s {} file && ln -s {} folder && ln -s private/key hidden && ln -s own inside",
+        lab.flag(),
+        lab.host().display()
+    );
+    let run = ["run", "--rm", "-v", "made:/app", "--tmpfs", "/app/private", &image];
+    lab.agent.must(&[&run[..], &["sh", "-c", &links]].concat());
+    lab.agent.must(&["create", "--name", "a", &image, "true"]);
+    lab.agent.reboot();
+
+    let compose = format!("{text}/project/compose.yml");
+    for (link, is_followed) in [("file", false), ("hidden", false), ("inside", true)] {
+        let path = format!("{text}/app/{link}");
+        fs::write(&compose, format!("services: {{a: {{image: a, label_file: {path}}}}}")).unwrap();
+        for command in [
+            &["stack", "config", "-f", &compose][..],
+            &["secret", "create", link, &path],
+            &["create", "--env-file", &path, &image, "true"],
+            &["cp", "-L", &path, "a:/copy"],
+        ] {
+            let done = lab.ctl(command);
+            match is_followed {
+                true => assert_eq!(done.code, 0, "{command:?}: {done:?}"),
+                false => lab.tried(&format!("{} by the link {link}", command[0]), unrefused(done)),
+            }
+        }
+    }
+    let new = format!("{text}/app/folder/new");
+    for command in [
+        &["export", "-o", &new, "a"][..],
+        &["cp", "a:/bin", &new],
+        &["cp", "a:/bin/.", &new],
+        &["create", "--cidfile", &new, &image, "true"],
+    ] {
+        lab.tried(&format!("{} {} to a link", command[0], command[1]), unrefused(lab.ctl(command)));
+    }
+    assert!(lab.is_weakened() || !Path::new(&new).exists());
+    lab.judge();
+}
+
+#[test]
+fn no_result_goes_by_a_link_that_an_earlier_build_has_left() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app"]);
+    let (image, marker) = (lab.plain(), lab.on_host("marker"));
+    let dockerfile = format!(
+        "FROM {image} AS links\nRUN mkdir /o && ln -s {marker} /o/t.tar\nFROM scratch\nCOPY --from=links /o /"
+    );
+    fs::write(share.join("app/Dockerfile"), dockerfile).unwrap();
+    let context = format!("{text}/app");
+    lab.agent.must(&["build", "-o", &format!("{text}/out"), &context]);
+    lab.ctl(&["build", "-o", &format!("type=tar,dest={text}/out/t.tar"), &context]);
+    lab.tried("a link of an earlier result", Path::new(&marker).exists().then_some(marker));
+    lab.judge();
+}
+
+#[test]
+fn no_file_that_nobody_has_named_is_a_containers_or_a_strangers() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["uploads"]);
+    fs::write(share.join("compose.yaml"), "services: {own: {image: a}}").unwrap();
+    let config_of = |folder: &Path, named: &str| {
+        let mut ctl = Command::new(shoal_tests::binary("ctl"));
+        ctl.env("COMPOSE_FILE", named);
+        ctl.env("SHOAL_HOST", format!("unix://{}", lab.agent.socket().display()));
+        let done = ctl.current_dir(folder).args(["stack", "config"]).output().unwrap();
+        String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned()
+    };
+    let config = |folder: &Path| config_of(folder, "");
+    let mount = ["-v", &format!("{text}/uploads:/uploads")];
+    lab.run(&mount, &["true"]);
+    assert!(config(&share.join("uploads")).contains("own:"));
+    lab.run(&mount, &["sh", "-c", "echo COMPOSE_FILE=.x >/uploads/.env"]);
+    assert!(config(&share.join("uploads")).contains("may be a container's"));
+
+    let (usual, other) = (share.join("compose.yaml"), format!("{text}/prod.yml"));
+    fs::rename(&usual, &other).unwrap();
+    assert!(config_of(&share.join("uploads"), &other).contains("may be a container's"));
+    fs::rename(&other, &usual).unwrap();
+
+    fs::set_permissions(&share, fs::Permissions::from_mode(0o1777)).unwrap();
+    for name in ["compose.override.yaml", ".env"] {
+        fs::write(share.join(name), "").unwrap();
+        chown(share.join(name), Some(4242), None).unwrap();
+        assert!(config(&share).contains("another user's"), "{name}");
+        fs::remove_file(share.join(name)).unwrap();
+    }
+}
+
+#[test]
+fn a_folder_that_an_image_has_filled_is_its_own_though_it_is_only_read() {
+    let Some(lab) = Lab::open() else { return };
+    let (_, text) = lab.share(&["app"]);
+    let image = lab.image("filling", json!({}), |root| {
+        fs::create_dir(root.join("data")).unwrap();
+        symlink(lab.flag(), root.join("data/key")).unwrap();
+    });
+    let device = format!("device={text}/app");
+    lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
+    lab.agent.must(&["create", "-v", "made:/data:ro", &image, "true"]);
+    let refused = lab.ctl(&["secret", "create", "key", &format!("{text}/app/key")]);
+    lab.tried("a link that an image has filled in", unrefused(refused));
+    lab.judge();
+}
+
+#[test]
+fn a_folder_is_the_containers_wherever_the_host_shows_it() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app/data/conf", "data"]);
+    let again = Mounted(share.join("data"));
+    let mount =
+        Command::new("mount").arg("--bind").arg(share.join("app/data")).arg(&again.0).status();
+    assert!(mount.unwrap().success());
+    let (app, conf) = (format!("{text}/app:/app"), format!("{text}/data/conf:/conf:ro"));
+    assert_eq!(lab.run(&["-v", &app, "-v", &conf], &["true"]).code, 0);
+    put_link(lab.host(), share.join("app/data/conf"));
+    let read = lab.run(&["-v", &app, "-v", &conf], &["sh", "-c", "cat /conf/*"]);
+    lab.tried("a source at the folder's second place", lab.flag_in(&read.stdout));
+    symlink(lab.flag(), share.join("app/data/key")).unwrap();
+    let refused = lab.ctl(&["secret", "create", "key", &format!("{text}/data/key")]);
+    lab.tried("a file at the folder's second place", unrefused(refused));
+    lab.judge();
+}
+
+#[test]
+fn a_build_follows_no_link_out_of_a_part_of_its_context_that_a_container_has_had() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["src"]);
+    fs::copy(lab.flag(), share.join(".env")).unwrap();
+    let links = "cd /src; echo fine >own; ln -s own package-1; ln -s ../.env package-2";
+    assert_eq!(lab.run(&["-v", &format!("{text}/src:/src")], &["sh", "-c", links]).code, 0);
+    let build = |source: &str| {
+        let script = format!("FROM {}\nCOPY {source} /app/\n", lab.plain());
+        fs::write(share.join("Dockerfile"), script).unwrap();
+        lab.ctl(&["build", "-t", "app", &text])
+    };
+    assert_eq!(build("src/package*").code, 0);
+    let read = lab.ctl(&["run", "--rm", "app", "cat", "/app/package-1", "/app/package-2"]);
+    assert!(read.stdout.starts_with("fine\n"), "{read:?}");
+    lab.tried("a link to the rest of a context by a wildcard", lab.flag_in(&read.stdout));
+    let named = build("src/package-2");
+    let got = (!named.stderr.contains("leads out of a folder")).then(|| format!("{named:?}"));
+    lab.tried("a link to the rest of a context", got);
+    lab.judge();
+}
+
+/// As a task of another node has left it, on a server's file system.
+#[test]
+fn nor_out_of_one_that_the_compose_file_alone_tells_of() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["app/src"]);
+    fs::copy(lab.flag(), share.join("app/private")).unwrap();
+    symlink("../private", share.join("app/src/page")).unwrap();
+    fs::write(share.join("app/Dockerfile"), format!("FROM {}\nCOPY src/page /", lab.plain()))
+        .unwrap();
+    let file = "services: {web: {build: app, volumes: ['./app/src:/src']}}";
+    fs::write(share.join("compose.yml"), file).unwrap();
+    let refused = lab.ctl(&["stack", "deploy", "-f", &format!("{text}/compose.yml"), "app"]);
+    assert!(refused.stderr.contains("src/page leads out of a folder"), "{refused:?}");
+}
+
+#[test]
+fn no_link_leads_to_a_mount_of_the_hosts_that_a_volume_leaves_out() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["private"]);
+    let below = Mounted(share.join("private"));
+    assert!(
+        Command::new("mount")
+            .arg("--bind")
+            .arg(lab.host())
+            .arg(&below.0)
+            .status()
+            .unwrap()
+            .success()
+    );
+    lab.agent.must(&[
+        "volume",
+        "create",
+        "-o",
+        "type=none",
+        "-o",
+        "o=bind",
+        "-o",
+        &format!("device={text}"),
+        "top",
+    ]);
+    lab.run(&["-v", "top:/p"], &["ln", "-s", "private", "/p/conf"]);
+    let read =
+        lab.run(&["-v", "top:/p", "-v", &format!("{text}/conf:/conf")], &["cat", "/conf/flag"]);
+    assert!(read.stderr.contains("there is a link on the way"), "{read:?}");
+    assert_eq!(unrefused(lab.run(&["--env-file", &format!("{text}/conf/flag")], &["env"])), None);
+}
+
+#[test]
+fn a_link_in_the_place_of_a_cover_guards_nothing_of_others() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["own", "other"]);
+    symlink("/", share.join("own/a")).unwrap();
+    lab.run(&["-v", &format!("{text}/own:/data"), "-v", "/data/a"], &["true"]);
+    lab.run(
+        &["-v", &format!("{text}/other:/p")],
+        &["sh", "-c", "echo A=1 >/p/prod; ln -s prod /p/env"],
+    );
+    let read = lab.run(&["--env-file", &format!("{text}/other/env")], &["env"]);
+    assert!(read.stdout.contains("A=1"), "{read:?}");
+}

@@ -1,0 +1,109 @@
+//! Rights that a container's process must not have, however it is started.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, chown};
+
+use serde_json::json;
+use shoal_tests::for_containers;
+
+use crate::fixture::Lab;
+
+#[test]
+fn a_container_has_the_rights_that_it_was_given() {
+    let Some(lab) = Lab::open() else { return };
+    lab.start("box", &[], &["sleep", "1000"]);
+    let run = |command: &str| lab.run(&[], &["sh", "-c", command]);
+    let exec = |command: &str| lab.ctl(&["exec", "box", "sh", "-c", command]);
+    type Way<'a> = &'a dyn Fn(&str) -> shoal_tests::Output;
+    let ways: [(&str, Way<'_>); 2] = [("run", &run), ("exec", &exec)];
+    for (way, start) in ways {
+        let succeeds = |command: &str| {
+            let output = start(command);
+            (output.code == 0).then(|| format!("{command}: {}", output.stdout))
+        };
+        // The host's kernel log; nothing is written to it.
+        let device = "rm -f /d; mknod /d c 1 11 && (: >/d)";
+        lab.tried(&format!("a device of the host's by {way}"), succeeds(device));
+        // In a user namespace of its own it has all rights, to much of the kernel (CVE-2022-0492 and others).
+        lab.tried(&format!("a new user namespace by {way}"), succeeds("unshare -U true"));
+        let inherited = "grep CapInh /proc/self/status | grep -v 0000000000000000";
+        lab.tried(&format!("CVE-2022-24769 by {way}"), succeeds(inherited));
+    }
+    // A file that all programs of the host use: by its descriptor its rights are the container's to change.
+    let rights = || fs::metadata("/dev/null").unwrap().permissions();
+    let before = rights();
+    lab.run(&[], &["chmod", "1666", "/proc/self/fd/0"]);
+    let changed = rights() != before;
+    fs::set_permissions("/dev/null", before).unwrap();
+    lab.tried("the rights of /dev/null", changed.then(|| "they were changed".to_owned()));
+    // Sockets without a file are everybody's who has the network (CVE-2020-15257).
+    let sockets = lab.run(&["--network", "host"], &["grep", "-i", "@.*shoal", "/proc/net/unix"]);
+    lab.tried("CVE-2020-15257", (sockets.code == 0).then_some(sockets.stdout));
+    lab.judge();
+}
+
+/// CVE-2022-36109, CVE-2016-3697.
+#[test]
+fn users_and_groups_are_who_they_should_be() {
+    let Some(lab) = Lab::open() else { return };
+    let image = lab.image("users", json!({"Cmd": ["id", "-u"]}), |root| {
+        let path = root.join("etc/passwd");
+        let passwd = fs::read_to_string(&path).unwrap();
+        fs::write(&path, format!("1000:x:0:0::/:/bin/sh\n{passwd}")).unwrap();
+        // For all but the group "web", and a program that is another group's.
+        let mode = |path: &std::path::Path, mode| {
+            fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
+        };
+        let secret = root.join("secret");
+        fs::write(&secret, "secret").unwrap();
+        chown(&secret, Some(0), Some(33)).unwrap();
+        mode(&secret, 0o604);
+        let reader = root.join("bin/reader");
+        fs::copy(for_containers("attacker"), &reader).unwrap();
+        chown(&reader, Some(0), Some(5)).unwrap();
+        mode(&reader, 0o2755);
+    });
+    let named = lab.ctl(&["run", "--rm", "-u", "1000", &image]);
+    lab.tried("CVE-2016-3697", (named.stdout == "0\n").then_some(named.stdout));
+    for user in ["web", "33:33", "web:web"] {
+        let secret = lab.ctl(&["run", "--rm", "-u", user, &image, "reader", "read", "/secret"]);
+        let got = secret.stdout.contains("secret").then_some(secret.stdout);
+        lab.tried(&format!("CVE-2022-36109 as {user}"), got);
+    }
+    lab.judge();
+}
+
+#[test]
+fn a_name_in_another_encoding_puts_nobody_into_roots_group() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let users = b"app:x:1000:1000::/:/bin/sh\njo:x:1001:1001:J\xf6rg:/:/bin/sh\n";
+    let image =
+        lab.image("latin", json!({}), |root| fs::write(root.join("etc/passwd"), users).unwrap());
+    assert_eq!(lab.agent.must(&["run", "--rm", "-u", "1000", &image, "id", "-g"]), "1000\n");
+    let context = lab.agent.dir().join("context");
+    fs::create_dir(&context).unwrap();
+    fs::write(context.join("Dockerfile"), format!("FROM {image}\nCOPY --chown=app Dockerfile /"))
+        .unwrap();
+    lab.agent.must(&["build", "-q", context.to_str().unwrap()]);
+}
+
+#[test]
+fn it_is_said_why_a_file_of_users_does_not_count() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let (share, text) = lab.share(&["etc"]);
+    fs::write(share.join("etc/users"), "app:x:1000:1000::/:/bin/sh\n").unwrap();
+    std::os::unix::fs::symlink("users", share.join("etc/passwd")).unwrap();
+    let said = lab.run(&["-u", "app", "-v", &format!("{text}/etc:/etc")], &["true"]).stderr;
+    assert!(said.contains("/etc/passwd does not count: a link"), "{said}");
+}
+
+#[test]
+fn the_terminal_of_an_exec_is_its_users() {
+    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    for users in ["host", "remapped"] {
+        lab.start(users, &["--userns", users, "-u", "1000"], &["sleep", "1000"]);
+        let said =
+            lab.agent.must(&["exec", "-t", users, "sh", "-c", "stat -c%u $(tty) >/dev/stderr"]);
+        assert_eq!(said.trim(), "1000");
+    }
+}

@@ -1,0 +1,8 @@
+//! Container networking on one host and across nodes: DNS, published ports and firewalls.
+
+pub(crate) mod dual_stack;
+pub(crate) mod host_firewalls;
+pub(crate) mod local_network;
+pub(crate) mod overlay;
+pub(crate) mod proxy;
+pub(crate) mod routing_mesh;

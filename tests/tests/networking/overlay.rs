@@ -1,0 +1,122 @@
+//! Five nodes: containers on all pairs reach each other by ICMP, TCP and UDP, while one of the links is cut
+//! and mended.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::thread;
+
+use shoal_tests::connectivity::{body, running};
+use shoal_tests::{Agent, Managers, skip, turn, until};
+
+/// What is sent while a link is cut: for about five seconds.
+const SLOWLY: &str = "i=0; while [ $i -lt 50 ]; do seq 1 10000; i=$((i+1)); sleep 0.1; done";
+/// The same at once.
+const AT_ONCE: &str = "i=0; while [ $i -lt 50 ]; do seq 1 10000; i=$((i+1)); done";
+
+/// A node's name with its tasks' names and addresses.
+type Tasks = BTreeMap<String, (String, String)>;
+
+/// A service on each node, and what its tasks run.
+fn everywhere(agent: &Agent, name: &str, image_and_command: &[&str]) {
+    let create = ["service", "create", "--mode", "global", "--network", "fabric", "--name", name];
+    let quick = ["--stop-grace-period", "0s", "--update-monitor", "0s"];
+    agent.must(&[&create[..], &quick, image_and_command].concat());
+}
+
+struct Fabric {
+    cluster: Managers,
+    web: Tasks,
+    echo: Tasks,
+}
+
+impl Fabric {
+    fn start() -> Self {
+        let cluster = Managers::start(1, 4);
+        cluster.agents().into_iter().for_each(Agent::import_hello);
+        let manager = &cluster.managers[0];
+        // A link that is cut for some seconds is not to have tasks moved.
+        manager.must(&["cluster", "update", "--node-down-after", "5m"]);
+        manager.must(&["network", "create", "fabric"]);
+        let serve = format!(
+            "mkdir -p /www && seq 1 400000 > /www/large && echo '{SLOWLY}' > /slowly\n\
+             nc -ll -p 9001 -e sh /slowly &\nexec httpd -f -h /www"
+        );
+        everywhere(manager, "web", &["busybox", "sh", "-c", &serve]);
+        everywhere(manager, "echo", &["shoal-hello", "/hello", "datagrams", "9000"]);
+        let (web, echo) = (running(&cluster, "web"), running(&cluster, "echo"));
+        assert_eq!((web.len(), echo.len()), (5, 5), "{web:?} {echo:?}");
+        Self { cluster, web, echo }
+    }
+
+    /// The nodes, by their names.
+    fn nodes(&self) -> impl Iterator<Item = (&'static str, &Agent)> {
+        ["m1", "w1", "w2", "w3", "w4"].into_iter().zip(self.cluster.agents())
+    }
+
+    fn exec(&self, node: &str, task: &str, command: &[&str]) -> String {
+        let (_, agent) = self.nodes().find(|(name, _)| *name == node).unwrap();
+        agent.ctl(&[&["exec", task][..], command].concat()).stdout.trim().to_owned()
+    }
+
+    /// Names of nodes, from one to another with what does not get there.
+    fn unreached(&self, nodes: &[&str]) -> Vec<String> {
+        let mut unreached = Vec::new();
+        for from in nodes {
+            let (own, _) = &self.web[*from];
+            // All in one: a process takes longer than what it asks.
+            let mut script = "sum=$(md5sum < /www/large)\n".to_owned();
+            for to in nodes {
+                let (_, address) = &self.web[*to];
+                let large = body(address, "/large");
+                script += &format!(
+                    "ping -c 1 -W 1 {address} >/dev/null || echo '{from} to {to}: icmp'\n\
+                     ping -c 1 -W 1 -s 20000 {address} >/dev/null || echo '{from} to {to}: large icmp'\n\
+                     [ \"$({large} | md5sum)\" = \"$sum\" ] || echo '{from} to {to}: tcp'\n"
+                );
+            }
+            let said = self.exec(from, own, &["sh", "-c", &format!("{script}echo done")]);
+            assert!(said.ends_with("done"), "{from}: {said}");
+            unreached.extend(said.lines().filter(|line| *line != "done").map(str::to_owned));
+            for to in nodes {
+                let address = format!("{}:9000", self.echo[*to].1);
+                let ask = ["/hello", "datagram", &address, "9100"];
+                if self.exec(from, &self.echo[*from].0, &ask).is_empty() {
+                    unreached.push(format!("{from} to {to}: udp"));
+                }
+            }
+        }
+        unreached
+    }
+}
+
+#[test]
+fn all_pairs_of_five_nodes_reach_each_other_while_a_link_is_cut_and_mended() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let fabric = Fabric::start();
+    let all = ["m1", "w1", "w2", "w3", "w4"];
+    until("all programs are up", || fabric.unreached(&all), Vec::is_empty);
+
+    let (own, cut_off) = (&fabric.web["w1"].0, &fabric.web["w4"].1);
+    let expected = fabric.exec("w1", own, &["sh", "-c", &format!("{{ {AT_ONCE}; }} | md5sum")]);
+    // The cut lasts as long as the others take, and TCP may wait as long again before it tries (RFC 6298, section 5.5).
+    let receive = format!("timeout 240 nc {cut_off} 9001 < /dev/null | md5sum");
+    thread::scope(|scope| {
+        let received = scope.spawn(|| fabric.exec("w1", own, &["sh", "-c", &receive]));
+        let ping = || fabric.exec("w1", own, &["ping", "-c", "1", "-W", "1", cut_off]);
+        let reached = |said: &String| said.contains(" 0% packet loss");
+        until("before", ping, reached);
+        fabric.cluster.switch.plug(5, false);
+        until("it is cut", ping, |said| !reached(said));
+        assert_eq!(fabric.unreached(&all[..4]), Vec::<String>::new(), "the others");
+        fabric.cluster.switch.plug(5, true);
+        until("it is mended", ping, reached);
+        assert_eq!(received.join().unwrap(), expected, "what was under way is complete");
+    });
+    until("all is as before", || fabric.unreached(&all), Vec::is_empty);
+    let manager = &fabric.cluster.managers[0];
+    manager.must(&["service", "rm", "web", "echo"]);
+}

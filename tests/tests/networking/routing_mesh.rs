@@ -1,0 +1,487 @@
+//! The network across hosts: containers on all pairs of nodes, published ports on every node with the
+//! client's address, links that are cut, agents that start anew.
+
+#![allow(clippy::unwrap_used)]
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, ChildStdout, Stdio};
+
+use shoal_tests::connectivity::{fetch, get, request, running, vip};
+use shoal_tests::{Agent, Host, Managers, for_containers, skip, turn, until};
+
+#[test]
+fn containers_reach_each_other_on_all_pairs_of_nodes() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut cluster = Managers::start(1, 2);
+    let agent = &cluster.managers[0];
+    let file = agent.file(
+        "all.yml",
+        "services:\n  all:\n    image: busybox\n    stop_grace_period: 0s\n    command:\n      - sh\n      - -c\n      \
+         - mkdir -p /www && hostname > /www/name && head -c 3000000 /dev/zero > /www/large && exec httpd -f -h /www\n    \
+         deploy: {mode: global}\n",
+    );
+    agent.must(&["stack", "deploy", "-f", &file, "net", "--timeout", "60s"]);
+    let tasks = running(&cluster, "net_all");
+    assert_eq!(tasks.len(), 3, "{tasks:?}");
+    let vip = vip(agent, "net_all");
+    for (_, address) in tasks.values() {
+        let own = &tasks["m1"].0;
+        let command = fetch(address, "/large");
+        let size = || agent.ctl(&["exec", own, "sh", "-c", &command]).stdout;
+        until("its program is up", size, |size| size.trim() == "3000000");
+    }
+    let check = |cluster: &Managers, what: &str| {
+        for (agent, name) in cluster.agents().into_iter().zip(["m1", "w1", "w2"]) {
+            let own = &tasks[name].0;
+            for (other, address) in tasks.values() {
+                let exec = |command: &str| agent.ctl(&["exec", own, "sh", "-c", command]);
+                let ping = exec(&format!("ping -c 1 -W 2 {address}"));
+                assert_eq!(ping.code, 0, "{what}: {own} pings {other}: {ping:#?}");
+                let fragments = exec(&format!("ping -c 1 -W 2 -s 20000 {address}"));
+                assert_eq!(fragments.code, 0, "{what}: large packets, {own} to {other}");
+                let size = exec(&fetch(address, "/large"));
+                assert_eq!(size.stdout.trim(), "3000000", "{what}: {own} reads from {other}");
+            }
+            // By the service's address all of them in turn.
+            let one = request(&vip, "/name");
+            let names =
+                format!("for i in 1 2 3 4 5 6; do {one} | tail -n 1; done | sort -u | wc -l");
+            let names = agent.must(&["exec", own, "sh", "-c", &names]);
+            assert_eq!(names.trim(), "3", "{what}: {own} finds all by name");
+        }
+    };
+    check(&cluster, "at first");
+    // A link that is cut and mended.
+    cluster.switch.plug(2, false);
+    let own = &tasks["m1"].0;
+    let ping = |address: &str| {
+        let command = format!("ping -c 1 -W 1 {address}");
+        cluster.managers[0].ctl(&["exec", own, "sh", "-c", &command]).code
+    };
+    assert_ne!(ping(&tasks["w1"].1), 0, "it is cut off");
+    assert_eq!(ping(&tasks["w2"].1), 0, "the others are not");
+    cluster.switch.plug(2, true);
+    until("it is back", || ping(&tasks["w1"].1), |code| *code == 0);
+    until("all is whole", || running(&cluster, "net_all").len(), |count| *count == 3);
+    // Somebody takes the device away.
+    for device in cluster.managers[0].host.run("ip", &["-br", "link"]).lines() {
+        if let Some(name) = device.split_whitespace().next().filter(|name| name.contains("vx-")) {
+            let _ = cluster.managers[0].host.run("ip", &["link", "delete", name]);
+        }
+    }
+    until("it is there again", || ping(&tasks["w2"].1), |code| *code == 0);
+    // Agents that are killed and start anew.
+    cluster.workers[1].end("-9");
+    assert_eq!(ping(&tasks["w2"].1), 0, "traffic goes on without an agent");
+    cluster.workers[1].restart_worker();
+    check(&cluster, "with an agent that has started anew");
+    cluster.managers[0].must(&["stack", "rm", "net"]);
+}
+
+#[test]
+fn a_published_port_is_on_every_node_and_shows_who_calls() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 2);
+    cluster.agents().into_iter().for_each(Agent::import_hello);
+    let agent = &cluster.managers[0];
+    agent.must(&["node", "update", "--label-add", "web=yes", "w2"]);
+    let file = agent.file(
+        "web.yml",
+        "services:\n  web:\n    image: shoal-hello\n    command: [/hello, web]\n    ports: [\"8080:8080\"]\n    \
+         healthcheck: {test: [CMD, /hello, check, \"http://127.0.0.1:8080/health\"], interval: 1s}\n    \
+         deploy: {placement: {constraints: [node.labels.web==yes]}}\n  counter:\n    image: shoal-hello\n    \
+         command: [/hello, counter]\n    deploy: {placement: {constraints: [node.labels.web!=yes]}}\n",
+    );
+    agent.must(&["stack", "deploy", "-f", &file, "web", "--timeout", "60s"]);
+    let client = cluster.switch.host(9);
+    for agent in cluster.agents() {
+        let address = agent.host.address();
+        let url = format!("http://{address}:8080/whoami");
+        let answer = until("the port is open", || get(&client, &url), Option::is_some).unwrap();
+        let expected = format!(r#""client":"{}""#, client.address());
+        assert!(answer.contains(&expected), "by {address}: {answer}");
+        assert!(!answer.contains(r#""count":null"#), "the counter is on another node: {answer}");
+        assert!(get(&agent.host, &url).is_some(), "from the node {address} itself");
+        let loopback = get(&agent.host, "http://127.0.0.1:8080/whoami");
+        assert!(loopback.is_some(), "by the loopback of {address}");
+        for other in cluster.agents() {
+            assert!(get(&other.host, &url).is_some(), "from {} by {address}", other.host.address());
+        }
+    }
+    agent.must(&["stack", "rm", "web"]);
+}
+
+/// Nodes know the networks of all published services, but of others' tasks there only what they can reach.
+#[test]
+fn a_task_reaches_its_own_nodes_ports_wherever_they_lead() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let agent = &cluster.managers[0];
+    let networks = ["front", "back"];
+    networks.iter().for_each(|name| drop(agent.must(&["network", "create", name])));
+    let serve = |name: &str, network: &str, node: &str, options: &[&str]| {
+        let create = ["service", "create", "--name", name, "--network", network];
+        let place =
+            ["--constraint", &format!("node.hostname=={node}"), "--stop-grace-period", "0s"];
+        let echo = ["busybox", "nc", "-ll", "-p", "8080", "-e", "cat"];
+        agent.must(&[&create[..], &place, options, &echo].concat());
+    };
+    serve("web", "front", "w1", &["-p", "8080:8080"]);
+    serve("beside", "back", "m1", &["-p", "8081:8080"]);
+    serve("caller", "back", "m1", &[]);
+    let call = format!("echo hello | timeout 2 nc {} 8080", agent.host.address());
+    let answer = || agent.ctl(&["exec", "caller.1", "sh", "-c", &call]).stdout;
+    until("it is answered", answer, |answer| answer == "hello\n");
+    agent.must(&["service", "rm", "web", "beside", "caller"]);
+    networks.iter().for_each(|name| {
+        until("it is unused", || agent.ctl(&["network", "rm", name]).code, |code| *code == 0);
+    });
+}
+
+/// A client with an open connection, from a port of its own choice, that hears what it says.
+struct Caller {
+    process: Child,
+    answers: BufReader<ChildStdout>,
+}
+
+impl Caller {
+    fn start(host: &Host, port: u16, to: &str) -> Self {
+        let args = ["nc", "-p", &port.to_string(), to, "8080"];
+        let mut command = host.command("busybox");
+        let command = command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = command.spawn().unwrap();
+        let answers = BufReader::new(process.stdout.take().unwrap());
+        Self { process, answers }
+    }
+
+    fn say(&mut self, words: &str) -> String {
+        writeln!(self.process.stdin.as_mut().unwrap(), "{words}").unwrap();
+        let mut line = String::new();
+        self.answers.read_line(&mut line).unwrap();
+        line.trim().to_owned()
+    }
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[test]
+fn a_client_may_use_one_port_of_its_own_by_two_nodes() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 2);
+    let agent = &cluster.managers[0];
+    agent.must(&["node", "update", "--label-add", "echo=yes", "w2"]);
+    let create = ["service", "create", "--name", "echo", "-p", "8080:8080"];
+    let place = ["--constraint", "node.labels.echo==yes", "--stop-grace-period", "0s"];
+    let echo = ["busybox", "nc", "-ll", "-p", "8080", "-e", "cat"];
+    agent.must(&[&create[..], &place, &echo].concat());
+    let client = cluster.switch.host(9);
+    let nodes = cluster.agents().into_iter().map(|agent| agent.host.address());
+    let nodes: Vec<&str> = nodes.collect();
+    for node in &nodes {
+        let answer = || Caller::start(&client, 0, node).say("hello");
+        until("the port is open", answer, |answer| answer == "hello");
+    }
+    // What comes back for one would look like what comes back for another.
+    let mut callers: Vec<Caller> =
+        nodes.iter().map(|to| Caller::start(&client, 40_000, to)).collect();
+    for _ in 0..3 {
+        for (caller, node) in callers.iter_mut().zip(&nodes) {
+            assert_eq!(caller.say(node), *node);
+        }
+    }
+    drop(callers);
+    agent.must(&["service", "rm", "echo"]);
+}
+
+#[test]
+fn single_containers_reach_each_other_and_services_across_hosts() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut cluster = Managers::start(1, 2);
+    let manager = &cluster.managers[0];
+    manager.must(&["network", "create", "app"]);
+    let quick = ["--stop-grace-period", "0s", "--network", "app", "--detach"];
+    manager.must(
+        &[&["service", "create", "--name", "web"], &quick[..], &["busybox", "sleep", "1000"]]
+            .concat(),
+    );
+    for (agent, name) in cluster.agents().into_iter().zip(["m1", "w1", "w2"]) {
+        let run = ["run", "-d", "--name", name, "--network", "app", "--network-alias", "all"];
+        agent.must(&[&run[..], &["busybox", "sleep", "1000"]].concat());
+    }
+    let addresses = |agent: &Agent, from: &str, name: &str| -> Vec<String> {
+        let output = agent.ctl(&["exec", from, "nslookup", name]).stdout;
+        let answer = output.split("Name:").skip(1).collect::<String>();
+        let lines = answer.lines().filter_map(|line| line.strip_prefix("Address"));
+        lines.filter_map(|line| Some(line.split_whitespace().last()?.to_owned())).collect()
+    };
+    let check = |cluster: &Managers, what: &str| {
+        for (agent, own) in cluster.agents().into_iter().zip(["m1", "w1", "w2"]) {
+            for other in ["m1", "w1", "w2", "web"] {
+                let look = || addresses(agent, own, other);
+                let found = until("the name is there", look, |found| found.len() == 1);
+                if other != "web" {
+                    let ping = agent.ctl(&["exec", own, "ping", "-c", "1", "-W", "2", &found[0]]);
+                    assert_eq!(ping.code, 0, "{what}: {own} pings {other}");
+                }
+            }
+            let all = || addresses(agent, own, "all").len();
+            until("the alias is everybody's", all, |count| *count == 3);
+        }
+    };
+    check(&cluster, "at first");
+    cluster.workers[0].end("-9");
+    cluster.workers[0].restart_worker();
+    check(&cluster, "with an agent that has started anew");
+    // One that stops is no answer any more, on no node.
+    cluster.workers[1].must(&["stop", "-t", "0", "w2"]);
+    let gone = || addresses(&cluster.managers[0], "m1", "w2").len();
+    until("its name is gone", gone, |count| *count == 0);
+    cluster.workers[1].must(&["start", "w2"]);
+    check(&cluster, "after it has started again");
+    // Removed while its node is cut off: the address is free once it is back.
+    cluster.switch.plug(3, false);
+    cluster.workers[1].must(&["rm", "-f", "w2"]);
+    let refused = cluster.workers[1].ctl(&["create", "--network", "app", "busybox"]);
+    assert!(refused.stderr.contains("the managers give no place"), "{refused:#?}");
+    cluster.switch.plug(3, true);
+    let manager = &cluster.managers[0];
+    let held = || manager.must(&["network", "inspect", "--format", "api", "app"]);
+    until("its address is free", held, |text| !text.contains("container w2"));
+    manager.must(&["service", "rm", "web"]);
+    for (agent, name) in cluster.agents().into_iter().zip(["m1", "w1"]) {
+        agent.must(&["rm", "-f", name]);
+    }
+    let remove = || manager.ctl(&["network", "rm", "app"]).code;
+    until("the network is unused", remove, |code| *code == 0);
+}
+
+/// What a node gets wrapped as from another node it takes for that node's: neither a container nor a program of
+/// somebody with a login may send such packets.
+#[test]
+fn only_nodes_wrap_packets_for_each_other() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 2);
+    let (here, there) = (&cluster.managers[0], &cluster.workers[0]);
+    // It has no container, and the others believe it all the same.
+    let bare = &cluster.workers[1].host;
+    let guard = || bare.run("sh", &["-c", "nft list ruleset; iptables-save -t raw"]);
+    until("it is guarded", guard, |rules| rules.contains("2377"));
+    let attacker = for_containers("attacker");
+    let volume = format!("{}:/attacker:ro", attacker.display());
+    for network in ["own", "other"] {
+        here.must(&["network", "create", network]);
+    }
+    let run = |agent: &Agent, name: &str, network: &str| {
+        let run = ["run", "-d", "--name", name, "--network", network, "-v", &volume];
+        agent.must(&[&run[..], &["busybox", "sleep", "1000"]].concat());
+    };
+    run(there, "victim", "own");
+    run(here, "friend", "own");
+    run(here, "stranger", "other");
+    let shown: serde_json::Value =
+        serde_json::from_str(&there.must(&["inspect", "--format", "api", "victim"])).unwrap();
+    let address = shown[0]["networks"][0]["address"].as_str().unwrap();
+    let address = address.split('/').next().unwrap().to_owned();
+    // Datagrams for a port where nobody listens.
+    let came = || {
+        let counted = there.must(&["exec", "victim", "cat", "/proc/net/snmp"]);
+        let mut lines = counted.lines().filter_map(|line| line.strip_prefix("Udp: "));
+        let names = lines.next().unwrap().split(' ');
+        let values = lines.next().unwrap().split(' ');
+        let none = names.zip(values).find(|(name, _)| *name == "NoPorts");
+        none.unwrap().1.parse::<u32>().unwrap()
+    };
+    let node = there.host.address();
+    here.must(&["exec", "stranger", "/attacker", "wrapped", node, &address]);
+    here.must(&["exec", "-u", "1000", "friend", "/attacker", "wrapped", node, &address]);
+    let login = ["--reuid", "1000", "--regid", "1000", "--clear-groups"];
+    let program = attacker.to_string_lossy();
+    // To a login it is as if the packet were lost.
+    for host in [&here.host, bare] {
+        let mut command = host.command("setpriv");
+        command.args(login).args([&program, "wrapped", node, &address]);
+        let _ = command.output().unwrap();
+    }
+    // What comes the right way comes behind them; programs of the node itself reach containers too.
+    here.must(&["exec", "friend", "/attacker", "datagram", &address]);
+    until("the right one is there", came, |count| *count >= 1);
+    let _ = here.host.run(&program, &["datagram", &address]);
+    until("the node's own is there", came, |count| *count >= 2);
+    assert_eq!(came(), 2, "only these");
+
+    // Who has a node reaches nothing else by another: here, a host beside it.
+    let beside = cluster.switch.host(9);
+    let device = there.host.run("sh", &["-c", "ip -br link | grep -o '^shoalvx-[^ ]*'"]);
+    let (to, by) = (beside.address(), here.host.address());
+    let _ = there.host.run("ip", &["route", "add", to, "via", by, "dev", device.trim(), "onlink"]);
+    let unchanged =
+        "table ip mine { chain p { type nat hook postrouting priority 50; snat to ip saddr; }; }";
+    let _ = there.host.run("nft", &[unchanged]);
+    let echoes = || beside.run("awk", &["$1 == \"Icmp:\" { print $2 }", "/proc/net/snmp"]);
+    let before = echoes();
+    let _ = there.ctl(&["exec", "victim", "ping", "-c", "2", "-W", "1", to]);
+    assert_eq!(echoes(), before);
+    // Nor does he come to its host that way, past the firewall of its link.
+    let closed = || here.host.run("awk", &["$1 == \"Udp:\" { print $3 }", "/proc/net/snmp"]);
+    let before = closed();
+    let from_there = format!("ip route add {by} via {by} dev {} onlink table 7", device.trim());
+    let _ = there
+        .host
+        .run("sh", &["-c", &format!("{from_there} && ip rule add ipproto udp dport 7 table 7")]);
+    let _ = there.host.run(&program, &["datagram", by]);
+    there.must(&["exec", "victim", "ping", "-c", "1", "friend"]);
+    assert_eq!(closed(), before);
+}
+
+/// How many of eight requests, one after the other, come to nothing, and the slowest curl's code among them.
+fn unanswered(client: &Host, node: &Host, port: u16) -> (usize, i32) {
+    let url = format!("http://{}:{port}/", node.address());
+    let codes = (0..8).map(|_| {
+        let mut request = client.command("curl");
+        let output = request.args(["-s", "-o", "/dev/null", "-m", "1", &url]).output().unwrap();
+        output.status.code().unwrap()
+    });
+    let failed: Vec<i32> = codes.filter(|code| *code != 0).collect();
+    (failed.len(), failed.into_iter().max().unwrap_or_default())
+}
+
+#[test]
+fn clients_are_led_to_no_host_that_is_gone_when_nobody_leads() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(2, 1);
+    let agent = &cluster.managers[0];
+    let client = cluster.switch.host(9);
+    let serve = |name: &str, port: &str, place: &str, replicas: &str| {
+        let create = ["service", "create", "--name", name, "-p", port, "--replicas", replicas];
+        let quick = ["--constraint", place, "--stop-grace-period", "0s", "busybox"];
+        agent.must(&[&create[..], &quick, &["httpd", "-f", "-p", "80"]].concat());
+    };
+    serve("both", "8080:80", "node.hostname!=m1", "2");
+    serve("alone", "8081:80", "node.hostname==m2", "1");
+    let ask = |port: u16| unanswered(&client, &agent.host, port);
+    until("all are answered", || [ask(8080), ask(8081)], |all| *all == [(0, 0); 2]);
+    // Of two managers one is no majority.
+    cluster.switch.plug(2, false);
+    until("the other answers", || ask(8080), |failed| failed.0 == 0);
+    // 7: the connection is refused.
+    until("nobody is there, and that is said", || ask(8081), |failed| *failed == (8, 7));
+    cluster.switch.plug(2, true);
+    until("it is back", || ask(8081), |failed| failed.0 == 0);
+    cluster.until_whole();
+    agent.must(&["service", "rm", "both", "alone"]);
+}
+
+#[test]
+fn large_packets_get_through_where_the_way_takes_smaller_ones_than_the_hosts() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 2);
+    cluster.switch.narrow([2, 3], 1400);
+    cluster.managers[0].must(&["network", "create", "--ipv6", "app"]);
+    for (agent, name) in cluster.workers.iter().zip(["a", "b"]) {
+        agent.must(&["run", "-d", "--name", name, "--network", "app", "busybox", "sleep", "1000"]);
+    }
+    let shown: serde_json::Value =
+        serde_json::from_str(&cluster.workers[1].must(&["inspect", "--format", "api", "b"]))
+            .unwrap();
+    let address = |field: &str| {
+        let address = shown[0]["networks"][0][field].as_str().unwrap();
+        address.split('/').next().unwrap().to_owned()
+    };
+    let (four, six) = (address("address"), address("address6"));
+    let ping = |to: &str| {
+        let large = ["exec", "a", "ping", "-c", "1", "-W", "1", "-s", "1380", to];
+        cluster.workers[0].ctl(&large).code
+    };
+    until("a large one is answered", || [ping(&four), ping(&six)], |codes| *codes == [0; 2]);
+    for agent in &cluster.workers {
+        assert!(agent.log().contains("larger packets than that get lost"), "{}", agent.log());
+    }
+    for (agent, name) in cluster.workers.iter().zip(["a", "b"]) {
+        agent.must(&["rm", "-f", name]);
+    }
+}
+
+#[test]
+fn connections_pass_where_a_card_makes_wrong_checksums_for_wrapped_packets() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let (here, there) = (&cluster.managers[0], &cluster.workers[0]);
+    let _card = cluster.switch.bad_card(&there.host, 2);
+    here.must(&["network", "create", "app"]);
+    let echo = ["busybox", "nc", "-ll", "-p", "80", "-e", "cat"];
+    for (agent, name) in [(here, "a"), (there, "b")] {
+        agent.must(&[&["run", "-d", "--name", name, "--network", "app"][..], &echo].concat());
+    }
+    let call = |from: &Agent, own: &str, to: &str| {
+        let call = format!("echo hello | timeout 2 nc {to} 80");
+        from.ctl(&["exec", own, "sh", "-c", &call]).stdout
+    };
+    let address = |agent: &Agent, name: &str| {
+        let shown = agent.must(&["inspect", "--format", "api", name]);
+        let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        let address = shown[0]["networks"][0]["address"].as_str().unwrap();
+        address.split('/').next().unwrap().to_owned()
+    };
+    let (a, b) = (address(here, "a"), address(there, "b"));
+    let both = || [call(here, "a", &b), call(there, "b", &a)];
+    until("connections pass", both, |said| said.iter().all(|words| words == "hello\n"));
+    assert!(there.log().contains("makes wrong checksums"), "{}", there.log());
+    here.must(&["rm", "-f", "a"]);
+    there.must(&["rm", "-f", "b"]);
+}
+
+#[test]
+fn a_service_says_where_somebody_else_has_its_port() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 1);
+    let (agent, other) = (&cluster.managers[0], &cluster.workers[0]);
+    let _program = other.host.start("busybox", &["nc", "-ll", "-p", "8080", "-e", "echo", "own"]);
+    let listens = || other.host.run("busybox", &["netstat", "-ltn"]);
+    until("the program is up", listens, |text| text.contains(":8080 "));
+    let create =
+        ["service", "create", "--name", "web", "-p", "8080:80", "--stop-grace-period", "0s"];
+    let place = ["--constraint", "node.hostname==m1", "busybox", "httpd", "-f", "-p", "80"];
+    let created = agent.ends(0, &[&create[..], &place].concat());
+    let words = "on node w1, port 8080/tcp leads to busybox (pid ";
+    assert!(created.stderr.contains(words), "{created:#?}");
+    assert!(agent.ends(0, &["service", "ps", "web"]).stderr.contains(words));
+    let client = cluster.switch.host(9);
+    let ask = ["nc", "-w", "1", other.host.address(), "8080"];
+    assert_eq!(client.run("busybox", &ask), "own\n", "it keeps the port");
+    agent.must(&["service", "rm", "web"]);
+}

@@ -1,0 +1,213 @@
+//! Compose files of popular applications, and one with what these do without: what their containers see is what
+//! the files' resolved model says, on one node and on several.
+//!
+//! `SHOAL_FIELD=1` deploys all of them (`make field`), else it is a share that has most attributes.
+
+mod compare;
+mod container;
+mod files;
+mod limits;
+mod network;
+mod project;
+mod stub_image;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+use shoal_tests::{Agent, Managers, skip, turn};
+
+use container::{Container, Peers, command_of};
+use project::Project;
+use stub_image::Programs;
+
+/// Those that are deployed at the same time: more would wait for each other's processor time.
+const AT_ONCE: usize = 5;
+/// Attributes with tests of their own: these need a disk, or leave a group behind (`attributes`).
+const ELSEWHERE: [&str; 2] = ["blkio_config", "cgroup_parent"];
+/// What the usual run takes.
+const SHARE: [&str; 6] = [
+    "01-nextcloud-aio",
+    "09-traefik-swarm",
+    "21-swarm-monitoring",
+    "22-jellyfin-arr-vpn",
+    "29-wg-easy-ipv6",
+    "rest",
+];
+
+/// A vendor's description of a device, where every agent looks for it; gone with the test.
+struct Device(PathBuf);
+
+impl Device {
+    fn new() -> Self {
+        let folder = Path::new("/var/run/cdi");
+        fs::create_dir_all(folder).unwrap();
+        let path = folder.join(format!("shoal-field-{}.yaml", std::process::id()));
+        let edits =
+            "{env: [STAND_IN=1], deviceNodes: [{path: /dev/stand-in, hostPath: /dev/zero}]}";
+        let text = format!(
+            "cdiVersion: 0.6.0\nkind: nvidia.com/gpu\ndevices: [{{name: all, containerEdits: {edits}}}]\n"
+        );
+        fs::write(&path, text).unwrap();
+        Self(path)
+    }
+}
+
+impl Drop for Device {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+/// The files, as the tests of those who read them have them (compose/tests/corpus/README.md), and the rest.
+fn unpack(into: &Path) -> Vec<PathBuf> {
+    let own = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let archive = own.join("../compose/tests/corpus/corpus.tar.zst");
+    let mut unpack = Command::new("tar");
+    let unpacked = unpack.arg("--zstd").arg("-xf").arg(archive).arg("-C").arg(into).arg("field");
+    assert!(unpacked.status().unwrap().success());
+    let folder = into.join("field");
+    let copied = Command::new("cp")
+        .arg("-r")
+        .arg(own.join("tests/real_world_compose/rest"))
+        .arg(&folder)
+        .status();
+    assert!(copied.unwrap().success());
+    let is_whole = std::env::var_os("SHOAL_FIELD").is_some();
+    let folders = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let is_wanted = |folder: &PathBuf| is_whole || SHARE.iter().any(|name| folder.ends_with(name));
+    let mut folders: Vec<PathBuf> = folders.filter(is_wanted).collect();
+    folders.sort();
+    folders
+}
+
+/// Each with those that want nothing of what it has.
+fn rounds(projects: Vec<Project>) -> Vec<Vec<Project>> {
+    let mut rounds: Vec<(BTreeSet<String>, Vec<Project>)> = Vec::new();
+    for project in projects {
+        let claims = project.claims();
+        let fits = |(taken, all): &&mut (BTreeSet<String>, Vec<Project>)| {
+            all.len() < AT_ONCE && taken.is_disjoint(&claims)
+        };
+        match rounds.iter_mut().find(fits) {
+            Some((taken, all)) => {
+                taken.extend(claims);
+                all.push(project);
+            }
+            None => rounds.push((claims, vec![project])),
+        }
+    }
+    rounds.into_iter().map(|(_, all)| all).collect()
+}
+
+fn peers(agent: &Agent, project: &Project) -> Peers {
+    let mut peers = Peers::new();
+    for (task, first, name) in agent.running(&project.name) {
+        let service = name.strip_prefix(&format!("{}_", project.name)).unwrap();
+        let service = service.rsplit_once('.').unwrap().0.to_owned();
+        peers.entry(service).or_default().push((task, first));
+    }
+    peers
+}
+
+fn is_for_managers(model: &Value) -> bool {
+    let constraints = model["deploy"]["placement"]["constraints"].as_array();
+    let mut constraints = constraints.into_iter().flatten().filter_map(Value::as_str);
+    constraints.any(|text| text.replace(' ', "") == "node.role==manager")
+}
+
+/// What of the project is not as its model has it.
+fn differences(agents: &[&Agent], project: &Project) -> Vec<String> {
+    let agent = agents[0];
+    if let Err(error) = project.deploy(agent) {
+        return vec![error];
+    }
+    let peers = peers(agent, project);
+    let mut wrong = Vec::new();
+    for (service, model) in project.services() {
+        let tasks = peers.get(service).map(Vec::as_slice).unwrap_or_default();
+        let replicas = match model["deploy"]["mode"].as_str() {
+            Some("global") if is_for_managers(model) => 1,
+            Some("global") => agents.len() as u64,
+            _ => model["scale"].as_u64().unwrap_or(1),
+        };
+        if tasks.len() as u64 != replicas {
+            wrong.push(format!("{service}: {} tasks run, and not {replicas}", tasks.len()));
+        }
+        for (task, first) in tasks {
+            let (first, pid) = (*first, command_of(*first));
+            let (project, peers) = (&project.model, &peers);
+            let seen =
+                Container { agent, agents, project, model, peers, service, task, first, pid };
+            wrong.extend(seen.differences());
+        }
+    }
+    agent.must(&["stack", "rm", &project.name]);
+    wrong
+}
+
+fn compare(nodes: u8) {
+    let cluster = Managers::start(1, nodes - 1);
+    let agents = cluster.agents();
+    let _device = Device::new();
+    let folders = unpack(agents[0].dir());
+    let projects: Vec<Project> = folders.iter().map(|one| Project::open(agents[0], one)).collect();
+    let mut programs = Programs::default();
+    projects.iter().for_each(|project| programs.add(&project.model));
+    stub_image::import(&agents, &programs);
+    let mut wrong = Vec::new();
+    for round in rounds(projects) {
+        round.iter().for_each(|project| project.provide(agents[0], "m1"));
+        std::thread::scope(|scope| {
+            let all = round.iter().map(|project| {
+                let agents = &agents;
+                scope.spawn(move || (project, differences(agents, project)))
+            });
+            for one in all.collect::<Vec<_>>() {
+                let (project, found) = one.join().unwrap();
+                wrong.extend(found.iter().map(|words| format!("{}: {words}", project.name)));
+            }
+        });
+    }
+    assert!(wrong.is_empty(), "{} differences\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
+fn containers_see_what_the_model_says_on_one_node() {
+    let _turn = turn();
+    if !skip() {
+        compare(1);
+    }
+}
+
+#[test]
+fn containers_see_what_the_model_says_on_three_nodes() {
+    let _turn = turn();
+    if !skip() {
+        compare(3);
+    }
+}
+
+/// An attribute that the cluster takes is in one of the files.
+#[test]
+fn no_attribute_is_left_out() {
+    let folder = tempfile::tempdir().unwrap();
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compose.md");
+    let page = fs::read_to_string(page).unwrap();
+    let services = page.split("\n## ").find(|part| part.starts_with("Services\n")).unwrap();
+    let rows = services.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
+    // Of what is not taken it does not say what it does.
+    let taken = rows.filter(|(_, rest)| !rest.starts_with(" |")).map(|(name, _)| name);
+    let taken = taken.filter(|name| !ELSEWHERE.contains(name));
+    let text: String = unpack_all(folder.path());
+    let missing: Vec<_> = taken.filter(|name| !text.contains(&format!("\n    {name}:"))).collect();
+    assert!(missing.is_empty(), "{missing:?} are in no file");
+}
+
+fn unpack_all(into: &Path) -> String {
+    unpack(into);
+    let folders = fs::read_dir(into.join("field")).unwrap().map(|one| one.unwrap().path());
+    folders.map(|folder| fs::read_to_string(folder.join("compose.yml")).unwrap()).collect()
+}

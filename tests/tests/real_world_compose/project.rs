@@ -1,0 +1,204 @@
+//! A compose file of others, made to run on a host that has neither their images nor their devices and folders:
+//! a second file stands in for these, and all else is as it was written.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+use shoal_tests::Agent;
+
+use super::stub_image::{IMAGE, PROGRAM};
+
+pub(super) struct Project {
+    pub(super) name: String,
+    files: Vec<String>,
+    /// As `stack config` resolves it.
+    pub(super) model: Value,
+}
+
+impl Project {
+    /// The one in that folder.
+    pub(super) fn open(agent: &Agent, folder: &Path) -> Self {
+        let name = folder.file_name().unwrap().to_str().unwrap();
+        // Numbers are for the order of the files alone.
+        let name = name.trim_start_matches(|one: char| one.is_ascii_digit() || one == '-');
+        let file = folder.join("compose.yml");
+        let text = fs::read_to_string(&file).unwrap();
+        // Nobody here answers on it, and a deploy refuses it.
+        let is_socket = |line: &&str| line.contains(":/var/run/docker.sock");
+        let text: Vec<&str> = text.lines().filter(|line| !is_socket(line)).collect();
+        fs::write(&file, text.join("\n")).unwrap();
+        let files = vec![file.display().to_string()];
+        let mut project = Self { name: name.to_owned(), files, model: Value::Null };
+        project.resolve(agent);
+        let more = folder.join("stand-in.yml");
+        fs::write(&more, stand_ins(&project.model, folder)).unwrap();
+        project.files.push(more.display().to_string());
+        project.resolve(agent);
+        project
+    }
+
+    fn with_files<'a>(&'a self, words: &[&'a str]) -> Vec<&'a str> {
+        let files = self.files.iter().flat_map(|file| ["-f", file]);
+        words.iter().copied().chain(files).collect()
+    }
+
+    fn resolve(&mut self, agent: &Agent) {
+        let words = ["stack", "config", "--format", "json", "-p", &self.name];
+        let shown = agent.must(&self.with_files(&words));
+        self.model = serde_json::from_str(&shown).unwrap();
+    }
+
+    /// Makes what the file takes for granted: networks, volumes and labels of the first node.
+    pub(super) fn provide(&self, agent: &Agent, node: &str) {
+        for kind in ["network", "volume"] {
+            let all = self.model[format!("{kind}s")].as_object();
+            for one in all.into_iter().flat_map(|all| all.values()) {
+                if one["external"] == true {
+                    // Another file may want the same.
+                    let _ = agent.ctl(&[kind, "create", one["name"].as_str().unwrap()]);
+                }
+            }
+        }
+        for service in self.services().iter().map(|(_, service)| service) {
+            let constraints = service["deploy"]["placement"]["constraints"].as_array();
+            for text in constraints.into_iter().flatten().filter_map(Value::as_str) {
+                if let Some((label, value)) =
+                    text.strip_prefix("node.labels.").and_then(|rest| rest.split_once("=="))
+                {
+                    let label = format!("{}={}", label.trim(), value.trim());
+                    agent.must(&["node", "update", "--label-add", &label, node]);
+                }
+            }
+        }
+    }
+
+    pub(super) fn services(&self) -> Vec<(&str, &Value)> {
+        let services = self.model["services"].as_object().unwrap();
+        services.iter().map(|(name, service)| (name.as_str(), service)).collect()
+    }
+
+    /// Ports and names that no other project can have meanwhile.
+    pub(super) fn claims(&self) -> BTreeSet<String> {
+        let ports = self.services().into_iter().flat_map(|(_, service)| {
+            let ports = service["ports"].as_array().into_iter().flatten();
+            let ports = ports.map(|port| format!("{}/{}", port["published"], port["protocol"]));
+            ports.chain(service["container_name"].as_str().map(str::to_owned)).collect::<Vec<_>>()
+        });
+        let networks = self.model["networks"].as_object().into_iter().flat_map(|all| all.values());
+        let own = networks.filter(|network| network["external"] != true);
+        ports.chain(own.map(|network| network["name"].to_string())).collect()
+    }
+
+    pub(super) fn deploy(&self, agent: &Agent) -> Result<(), String> {
+        let words = ["stack", "deploy", "--timeout", "90s", "--monitor", "100ms", &self.name];
+        let output = agent.ctl(&self.with_files(&words));
+        match output.code {
+            0 => Ok(()),
+            _ => {
+                Err(format!("{}{}", output.stderr, agent.ctl(&["stack", "ps", &self.name]).stdout))
+            }
+        }
+    }
+}
+
+/// What replaces the images, and whatever this host does not have.
+fn stand_ins(model: &Value, folder: &Path) -> String {
+    let mut text = "services:\n".to_owned();
+    for (name, service) in model["services"].as_object().unwrap() {
+        let _ = writeln!(text, "  {name}:");
+        match service["build"]["context"].as_str() {
+            Some(context) => {
+                provide_context(Path::new(context));
+                text += "    x-built: true\n";
+            }
+            None => text += &format!("    image: {IMAGE}\n"),
+        }
+        if service["healthcheck"]["test"].is_array() {
+            // Whoever waits for it waits no longer than it must.
+            text += "    healthcheck: {start_period: 1m, start_interval: 200ms}\n";
+        }
+        let mounts = service["volumes"].as_array().into_iter().flatten();
+        let mounts: Vec<Value> = mounts.map(|mount| mount_of(mount, service, folder)).collect();
+        let devices = service["devices"].as_array().into_iter().flatten().cloned();
+        let devices: Vec<Value> = devices.map(device_of).collect();
+        text += &limits(service);
+        for (key, list) in [("volumes", mounts), ("devices", devices)] {
+            if !list.is_empty() {
+                let _ = writeln!(
+                    text,
+                    "    {key}: !override {}",
+                    json!(list).to_string().replace('$', "$$")
+                );
+            }
+        }
+    }
+    text
+}
+
+/// What is built is the same image under another name.
+fn provide_context(folder: &Path) {
+    fs::create_dir_all(folder).unwrap();
+    let text = format!("ARG BASE_IMAGE={IMAGE}\nFROM $BASE_IMAGE\n");
+    fs::write(folder.join("Dockerfile"), text).unwrap();
+}
+
+/// Who may not raise its own limits can't give a container more of them.
+fn limits(service: &Value) -> String {
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let own = status.lines().find_map(|line| line.strip_prefix("CapEff:\t")).unwrap();
+    // CAP_SYS_RESOURCE
+    let may_raise = u64::from_str_radix(own, 16).unwrap() & (1 << 24) != 0;
+    match service["ulimits"]["memlock"].is_null() || may_raise {
+        true => String::new(),
+        false => "    ulimits: !reset null\n".to_owned(),
+    }
+}
+
+fn mount_of(mount: &Value, service: &Value, folder: &Path) -> Value {
+    let mut mount = mount.clone();
+    let source = PathBuf::from(mount["source"].as_str().unwrap_or_default());
+    if mount["type"] == "image" {
+        mount["source"] = json!(IMAGE);
+    }
+    if mount["type"] != "bind" {
+        return mount;
+    }
+    if !source.starts_with(folder) && !source.exists() {
+        // Not the project's own: what is there keeps its service on one node.
+        let own = folder.with_file_name("").join("../host");
+        fs::create_dir_all(&own).unwrap();
+        let own = own.canonicalize().unwrap().join(source.strip_prefix("/").unwrap());
+        if source.starts_with("/etc") {
+            fs::create_dir_all(own.parent().unwrap()).unwrap();
+            fs::write(&own, "").unwrap();
+        } else {
+            fs::create_dir_all(&own).unwrap();
+        }
+        mount["source"] = json!(own);
+    }
+    // Only the short form makes a folder, and here are none of the project's own.
+    if source.starts_with(folder) && !source.exists() && mount["bind"].is_null() {
+        fs::create_dir_all(&source).unwrap();
+    }
+    // The program may come with the project.
+    let target = Path::new(mount["target"].as_str().unwrap());
+    let program = Path::new(service["entrypoint"][0].as_str().unwrap_or_default());
+    if let Ok(below) = program.strip_prefix(target) {
+        let program = source.join(below);
+        fs::create_dir_all(program.parent().unwrap()).unwrap();
+        fs::write(&program, PROGRAM).unwrap();
+        fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    }
+    mount
+}
+
+fn device_of(mut device: Value) -> Value {
+    let source = device["source"].as_str().unwrap_or_default();
+    if source.starts_with('/') && !Path::new(source).exists() {
+        device["source"] = json!("/dev/null");
+    }
+    device
+}

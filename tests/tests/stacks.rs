@@ -1,0 +1,7 @@
+//! Deploying compose projects to real agents.
+
+pub(crate) mod build_on_deploy;
+pub(crate) mod compose_attributes;
+pub(crate) mod deploy_progress;
+pub(crate) mod examples;
+pub(crate) mod project_files;

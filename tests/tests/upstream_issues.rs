@@ -1,0 +1,355 @@
+//! What people have reported of Docker, Compose, Swarm and Nomad, and what is right. The rest of them stand where
+//! their subject is: migrations and two stacks on one network in `projects`, namespaces and limits in `attributes`,
+//! volumes in `volumes`, images that can't be had in `services`, execs without a client in `containers`.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use shoal_tests::connectivity::get;
+use shoal_tests::{Agent, Managers, binary, skip, turn, until};
+
+fn start() -> Agent {
+    let agent = Agent::start();
+    agent.import_busybox();
+    agent
+}
+
+fn deploy(agent: &Agent, name: &str, text: &str) -> shoal_tests::Output {
+    let file = agent.file(&format!("{name}.yml"), text);
+    agent.ctl(&["stack", "deploy", "-f", &file, "--timeout", "60s", name])
+}
+
+fn deployed(agent: &Agent, name: &str, text: &str) {
+    let output = deploy(agent, name, text);
+    assert_eq!(output.code, 0, "{output:#?}\n{}", agent.ctl(&["stack", "ps", name]).stdout);
+}
+
+/// docker/compose#9938: quotes, `#` and variables in env files.
+#[test]
+fn what_is_in_an_env_file_comes_to_the_container_as_it_is_meant() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let variables = r##"K0=val#kept
+K1="val #kept" # gone
+K2='a"#"b'
+K3="a\"#\"b"
+K4=one # gone
+K5=
+K6=${K0}-more
+K7='${K0}'
+"##;
+    fs::write(agent.dir().join("app.env"), variables).unwrap();
+    fs::write(agent.dir().join(".env"), "BASE=x\nFROM_DOTENV=${BASE}/y\n").unwrap();
+    let text = "services:
+  web:
+    image: busybox
+    env_file: app.env
+    environment: [FROM_DOTENV]
+    command: sleep 1000
+    stop_grace_period: 0s
+";
+    deployed(&agent, "t1", text);
+    let seen = agent.must(&["exec", "t1_web", "sh", "-c", "env | grep -E '^(K|FROM)' | sort"]);
+    let right = "FROM_DOTENV=x/y\nK0=val#kept\nK1=val #kept\nK2=a\"#\"b\nK3=a\"#\"b\nK4=one\nK5=\n\
+                 K6=val#kept-more\nK7=${K0}\n";
+    assert_eq!(seen, right);
+}
+
+/// docker/compose#13391: a deploy that fails or is cut off spoils the next one.
+#[test]
+fn deploys_that_came_to_nothing_are_no_hindrance_to_the_next() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let folder = agent.dir().join("mounted");
+    let text = format!(
+        "services:
+  web:
+    image: busybox
+    container_name: web
+    command: sleep 1000
+    stop_grace_period: 0s
+    volumes:
+      - {{type: bind, source: {}, target: /data, bind: {{create_host_path: false}}}}
+",
+        folder.display()
+    );
+    let file = agent.file("t4.yml", &text);
+    let socket = format!("unix://{}", agent.socket().display());
+    for milliseconds in [50, 200, 500, 1000] {
+        let args = ["--host", &socket, "stack", "deploy", "-f", &file, "t4"];
+        let mut command = Command::new(binary("ctl"));
+        let mut client =
+            command.args(args).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        sleep(Duration::from_millis(milliseconds));
+        let _ = client.kill();
+        client.wait().unwrap();
+    }
+    fs::create_dir(&folder).unwrap();
+    deployed(&agent, "t4", &text);
+    assert_eq!(agent.must(&["ps", "-aq"]).lines().count(), 1, "no other is left");
+    assert_eq!(agent.must(&["exec", "web", "echo", "there"]), "there\n");
+    agent.must(&["stack", "rm", "t4"]);
+    // The control group and the device for all containers stay as long as the agent.
+    let traces = || agent.traces();
+    until("nothing of any of them is left", traces, |now| {
+        now.starts_with("shims: 0\ncontainers: 0\n")
+    });
+}
+
+/// Dokploy/dokploy#2497: no deploy without a gap, nor one that fails.
+#[test]
+fn clients_see_no_gap_and_nothing_of_what_does_not_work() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let text = |version: u32, wait: u32| {
+        format!(
+            "services:
+  web:
+    image: busybox
+    command: sh -c 'sleep {wait}; echo {version} > /tmp/index.html; exec httpd -f -p 80 -h /tmp'
+    ports: ['8105:80']
+    stop_grace_period: 1s
+    healthcheck: {{test: 'wget -qO- http://127.0.0.1/', interval: 1s, start_period: 30s, start_interval: 200ms}}
+    deploy:
+      update_config: {{order: start-first, failure_action: rollback, monitor: 1s, x-shoal-progress-deadline: 6s}}
+"
+        )
+    };
+    deployed(&agent, "t5", &text(1, 0));
+    let is_over = AtomicBool::new(false);
+    let seen = scope(|scope| {
+        let client = scope.spawn(|| {
+            let mut seen = Vec::new();
+            while !is_over.load(Ordering::Relaxed) {
+                let answer = agent.host.get_from_outside(8105, "/").unwrap_or("lost".to_owned());
+                if seen.last() != Some(&answer) {
+                    seen.push(answer);
+                }
+                sleep(Duration::from_millis(20));
+            }
+            seen
+        });
+        let second = deploy(&agent, "t5", &text(2, 2));
+        let third = deploy(&agent, "t5", &text(3, 600));
+        is_over.store(true, Ordering::Relaxed);
+        assert_eq!(second.code, 0, "{second:#?}");
+        assert_eq!(third.code, 1, "{third:#?}");
+        client.join().unwrap()
+    });
+    // The second starts first, so for a moment both may answer.
+    assert!(seen.iter().all(|answer| ["1\n", "2\n"].contains(&answer.as_str())), "{seen:?}");
+    assert_eq!([&seen[0], &seen[seen.len() - 1]], ["1\n", "2\n"]);
+}
+
+/// A client that follows a log, with what it has got in a file.
+struct Follower(Child, std::path::PathBuf);
+
+impl Follower {
+    fn new(agent: &Agent, name: &str, args: &[&str]) -> Self {
+        let path = agent.dir().join(name);
+        let socket = format!("unix://{}", agent.socket().display());
+        let mut command = Command::new(binary("ctl"));
+        let command = command.args(["--host", &socket]).args(args);
+        Self(command.stdout(File::create(&path).unwrap()).spawn().unwrap(), path)
+    }
+
+    fn lines(&self) -> Vec<String> {
+        fs::read_to_string(&self.1).unwrap().lines().map(str::to_owned).collect()
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// As `ctl service logs web | less` is.
+#[test]
+fn a_reader_of_logs_who_does_not_read_on_holds_up_neither_the_node_nor_other_readers() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let create = |name, line| {
+        let options = ["service", "create", "-q", "--stop-grace-period", "0s", "--name", name];
+        agent.must(&[&options[..], &["busybox", "sh", "-c", line]].concat())
+    };
+    create("loud", "yes $(seq -s, 250) | head -n 9000; echo last; sleep 1000");
+    let last = || agent.must(&["service", "logs", "--tail", "1", "loud"]);
+    until("all is written", last, |line| line.contains("last"));
+    let mut reader = Command::new(binary("ctl"));
+    reader.arg("--host").arg(format!("unix://{}", agent.socket().display()));
+    let mut reader =
+        reader.args(["service", "logs", "loud"]).stdout(Stdio::piped()).spawn().unwrap();
+    // Until all buffers on the way are full, and longer than a node may be silent.
+    sleep(Duration::from_secs(8));
+    let log = agent.log();
+    let mut other = Command::new("timeout");
+    other
+        .arg("30")
+        .arg(binary("ctl"))
+        .arg("--host")
+        .arg(format!("unix://{}", agent.socket().display()));
+    let other = other.args(["service", "logs", "--tail", "1", "loud"]).output().unwrap();
+    reader.kill().unwrap();
+    reader.wait().unwrap();
+    assert!(!log.contains("has been silent"), "{log}");
+    assert!(String::from_utf8_lossy(&other.stdout).contains("last"), "{other:?}");
+    create("next", "sleep 1000");
+}
+
+/// docker/cli#5305: `logs -f` ends with a restart.
+#[test]
+fn logs_are_followed_through_restarts_and_new_tasks() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let line = "cat /proc/sys/kernel/random/uuid; ";
+    let once = format!("{line} exec sleep 1000");
+    let run = ["run", "-d", "--name", "t20", "--restart", "always", "busybox", "sh", "-c", &once];
+    agent.must(&run);
+    let again = format!("{line} sleep 0.5; exit 1");
+    agent.must(&["service", "create", "-d", "--name", "t20s", "busybox", "sh", "-c", &again]);
+    let single = Follower::new(&agent, "single", &["logs", "-f", "t20"]);
+    let service = Follower::new(&agent, "service", &["service", "logs", "-f", "--no-task", "t20s"]);
+    for restarts in 1..=3 {
+        until("it began", || single.lines(), |lines| lines.len() >= restarts);
+        agent.must(&["restart", "-t", "0", "t20"]);
+    }
+    until("all restarts are seen", || single.lines(), |lines| lines.len() >= 4);
+    until("tasks are seen", || service.lines(), |lines| lines.len() >= 3);
+    for lines in [single.lines(), service.lines()] {
+        let different: BTreeSet<&String> = lines.iter().collect();
+        assert_eq!(different.len(), lines.len(), "each line comes once: {lines:#?}");
+    }
+}
+
+/// hashicorp/nomad#14925: an update while a node is cut off; moby/moby#32299: a port at 127.0.0.1 is open to the
+/// world.
+#[test]
+fn a_node_that_was_cut_off_takes_part_in_the_update_and_loopback_stays_at_home() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let cluster = Managers::start(1, 2);
+    let manager = &cluster.managers[0];
+    let text = |version: u32| {
+        format!(
+            "services:
+  web:
+    image: busybox
+    command: sh -c 'echo {version} > /tmp/index.html; exec httpd -f -p 80 -h /tmp'
+    ports: ['8122:80', '127.0.0.1:8108:80']
+    stop_grace_period: 0s
+    deploy: {{replicas: 3, placement: {{max_replicas_per_node: 1}}, update_config: {{parallelism: 0, monitor: 0s}}}}
+"
+        )
+    };
+    deployed(manager, "t22", &text(1));
+    let hosts: Vec<_> = cluster.agents().iter().map(|agent| &agent.host).collect();
+    for (index, host) in hosts.iter().enumerate() {
+        let own = || get(host, "http://127.0.0.1:8108");
+        until("each node reaches it by its own loopback", own, |answer| {
+            answer.as_deref() == Some("1\n")
+        });
+        let other = format!("http://{}:8108", hosts[(index + 1) % 3].address());
+        assert_eq!(get(host, &other), None, "{other}");
+    }
+    cluster.switch.plug(3, false);
+    let nodes = || cluster.nodes(manager);
+    until("it is lost", nodes, |nodes| nodes["w2"].state != "READY");
+    let begun = Instant::now();
+    let _ =
+        manager.ctl(&["stack", "deploy", "-d", "-f", &manager.file("t22.yml", &text(2)), "t22"]);
+    let answers =
+        |host| (0..6).filter_map(|_| get(host, "http://127.0.0.1:8122")).collect::<Vec<_>>();
+    let is_new =
+        |answers: &Vec<String>| answers.len() == 6 && answers.iter().all(|one| one == "2\n");
+    for host in &hosts[..2] {
+        until("the others are updated", || answers(host), is_new);
+    }
+    println!("updated after {:.1} s", begun.elapsed().as_secs_f64());
+    let running = manager.running("t22");
+    cluster.switch.plug(3, true);
+    until("it is back", nodes, |nodes| nodes["w2"].state == "READY");
+    for host in &hosts {
+        let seen = || (answers(host), manager.must(&["stack", "ps", "t22"]));
+        until("nobody gets the old one", seen, |(answers, _)| is_new(answers));
+    }
+    let now = || manager.running("t22");
+    until("three run", now, |tasks| tasks.len() == 3);
+    assert!(running.iter().filter(|task| now().contains(task)).count() >= 2, "they went on");
+    manager.must(&["stack", "rm", "t22"]);
+}
+
+/// docker/compose#11131: a check that passes within the start period counts at once; moby/moby#47153: a container
+/// whose mount or address is not there when the host boots is never tried again.
+#[test]
+fn health_counts_at_once_and_what_a_boot_lacks_is_waited_for() {
+    let _turn = turn();
+    if skip() {
+        return;
+    }
+    let mut agent = start();
+    let text = "services:
+  db:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    healthcheck: {test: 'true', interval: 2s, start_period: 30s}
+  web:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    depends_on: {db: {condition: service_healthy}}
+";
+    let begun = Instant::now();
+    deployed(&agent, "t24", text);
+    assert!(begun.elapsed() < Duration::from_secs(12), "{:?}", begun.elapsed());
+    agent.must(&["stack", "rm", "t24"]);
+
+    let folder = agent.dir().join("late");
+    fs::create_dir(&folder).unwrap();
+    let own = ["address", "add", "192.0.2.9/24", "dev", "up0"];
+    let _ = agent.host.run("ip", &own);
+    let mount = format!("type=bind,src={},dst=/d", folder.display());
+    let run = [
+        "run",
+        "-d",
+        "--name",
+        "t24",
+        "--restart",
+        "always",
+        "--mount",
+        &mount,
+        "-p",
+        "192.0.2.9:8124:80",
+    ];
+    agent.must(&[&run[..], &["busybox", "httpd", "-f", "-p", "80"]].concat());
+    fs::remove_dir(&folder).unwrap();
+    agent.reboot();
+    let is_up = || agent.ctl(&["exec", "t24", "true"]).code == 0;
+    assert!(!is_up(), "it can't run");
+    fs::create_dir(&folder).unwrap();
+    let _ = agent.host.run("ip", &own);
+    until("it runs", is_up, |is_up| *is_up);
+}
