@@ -1,4 +1,5 @@
-//! The host's firewall, by whichever of its programs is there. Both make the same of a [`View`].
+//! Firewall backend selection. The nftables and iptables backends generate equivalent rules from a
+//! [`View`].
 
 pub(crate) mod coexist;
 pub(crate) mod iptables;
@@ -15,13 +16,13 @@ use crate::firewall::nft::Nft;
 use crate::model::firewall::View;
 use crate::model::name::Names;
 
-/// What rules are made with.
+/// A firewall backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FirewallKind {
-    /// The program `nft` and its tables.
+    /// nftables, through the `nft` binary.
     #[default]
     Nftables,
-    /// The programs `iptables` and `ip6tables`.
+    /// iptables, through the `iptables` and `ip6tables` binaries.
     Iptables,
 }
 
@@ -41,7 +42,7 @@ impl FromStr for FirewallKind {
         match text {
             "nftables" => Ok(Self::Nftables),
             "iptables" => Ok(Self::Iptables),
-            _ => Err(format!("unknown firewall {text:?}: nftables or iptables")),
+            _ => Err(format!("unknown firewall {text:?}: expected nftables or iptables")),
         }
     }
 }
@@ -51,32 +52,34 @@ pub(crate) enum Firewall {
     Iptables(Iptables),
 }
 
-/// The other kind of firewall, where an engine before this one has used that. Its rules hold the containers that run
-/// until this one's do.
+/// A different backend used by a previous run. Its rules isolate running containers until the new
+/// rules are applied.
 pub(crate) struct Former {
     firewall: Firewall,
-    /// Names the kinds that there may be rules of.
+    /// State file that lists the backends that may have rules installed.
     file: PathBuf,
     now: FirewallKind,
 }
 
 impl Former {
-    /// Takes its rules away.
+    /// Removes the previous backend's rules.
     pub(crate) async fn clear(mut self) {
         let cleared = self.firewall.clear().await.and_then(|()| {
             fs::write(&self.file, self.now.to_string()).map_err(NetworkError::io(&self.file))
         });
         if let Err(error) = cleared {
-            tracing::warn!(%error, "rules of {} may be left", self.firewall.kind());
+            tracing::warn!(%error, "cannot remove old {} rules", self.firewall.kind());
         }
     }
 }
 
 impl Firewall {
-    /// The one asked for, or the first that there is. Rules of an engine before this one stay as they are.
+    /// Opens the requested backend, or the first one available, without changing existing rules.
+    /// Also returns the previous backend if it differs.
     ///
     /// # Errors
-    /// It is not there, or none is.
+    ///
+    /// Returns an error if no suitable backend is available.
     pub(crate) async fn find(
         names: &Names,
         wanted: Option<FirewallKind>,
@@ -90,7 +93,7 @@ impl Firewall {
         if let Some(before) = kinds.find(|kind: &FirewallKind| *kind != now) {
             match Self::open(names, Some(before)).await {
                 Ok(firewall) => former = Some(Former { firewall, file: file.clone(), now }),
-                Err(error) => tracing::warn!(%error, "rules of {before} may be left"),
+                Err(error) => tracing::warn!(%error, "cannot remove old {before} rules"),
             }
         }
         let other = former.as_ref().map(|former| format!(" {}", former.firewall.kind()));
@@ -121,7 +124,7 @@ impl Firewall {
         }
     }
 
-    /// Whether it can have rules of IPv6.
+    /// Returns whether the backend supports IPv6 rules.
     pub(crate) fn has_ipv6(&self) -> bool {
         match self {
             Self::Nft(_) => true,
@@ -129,10 +132,11 @@ impl Firewall {
         }
     }
 
-    /// Puts the rules in force; nothing happens when they are already.
+    /// Applies the rules for `views`, unless they are already applied.
     ///
     /// # Errors
-    /// The kernel refuses; what was in force stays.
+    ///
+    /// Returns an error if the kernel rejects the rules. The previous rules are kept.
     pub(crate) async fn apply(&mut self, views: &[View]) -> Result<(), NetworkError> {
         match self {
             Self::Nft(nft) => nft.apply(views).await,
@@ -140,10 +144,11 @@ impl Firewall {
         }
     }
 
-    /// Takes all rules away, also those of an engine before this one.
+    /// Removes all of the engine's rules, including those from previous runs.
     ///
     /// # Errors
-    /// The kernel refuses.
+    ///
+    /// Returns an error if the kernel rejects the change.
     pub(crate) async fn clear(&mut self) -> Result<(), NetworkError> {
         match self {
             Self::Nft(nft) => nft.clear().await,
@@ -151,10 +156,11 @@ impl Firewall {
         }
     }
 
-    /// Looks whether somebody else has changed the rules, and makes them anew then; whether it was so.
+    /// Reapplies the rules if they were modified externally, and returns whether they were.
     ///
     /// # Errors
-    /// They are changed and stay so.
+    ///
+    /// Returns an error if the rules cannot be restored.
     pub(crate) async fn restore(&mut self) -> Result<bool, NetworkError> {
         match self {
             Self::Nft(nft) => nft.restore().await,

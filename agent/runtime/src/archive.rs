@@ -1,7 +1,9 @@
-//! Files in and out of a container, as tar archives. The work is done by a process of its own (a copy of
-//! this program, as shims are), whose root is the container's. Nothing of the container is run or loaded by
-//! it, and it opens no path but beneath that root and without magic links: with the host's processes in
-//! view (`--pid host`, the host's /proc) /proc/PID/root would be a way out.
+//! Copies files into and out of containers as tar archives.
+//!
+//! A helper process, re-executed from this binary, does the work chrooted into the container's
+//! rootfs. It never runs or loads container code. It resolves paths only beneath that root and
+//! rejects magic links, because /proc/PID/root would allow an escape when host processes are
+//! visible (`--pid host` or a mounted host /proc).
 
 mod active_copies;
 mod error;
@@ -46,70 +48,73 @@ use crate::rootfs::root_dir::NotMade;
 use crate::rootfs::upperdir_lock::{self, Mounted};
 use crate::{shim, shim_protocol, sys};
 
-/// `argv[0]` of such a process.
+/// The `argv[0]` of the helper process.
 const NAME: &str = "shoal-files";
 
-/// What to do with a container's files.
+/// An archive operation on a container's files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Archive {
-    /// Pack a path to standard output. The archive's first entry is what the path names; a path
-    /// that ends in `/.` packs a folder's contents.
+    /// Writes an archive of a path to standard output. The path itself is the first entry. A path
+    /// that ends in `/.` selects only the directory's contents.
     Pack {
-        /// In the container.
+        /// The path in the container.
         path: PathBuf,
-        /// Pack what a link at its end points at, under the link's name.
+        /// Whether to follow a final symlink and archive its target under the symlink's name.
         follow: bool,
     },
-    /// Pack the whole root, without what is mounted in it.
+    /// Writes an archive of the whole rootfs, excluding mounts.
     Export,
-    /// Unpack standard input: into the path when it is a folder, else under its name. An archive of a
-    /// folder's contents begins with the folder, `.`, which is made when it is missing.
+    /// Extracts standard input into the path if it is a directory, and otherwise under that name.
+    /// An archive of a directory's contents starts with a `.` entry, which creates the directory if
+    /// it is missing.
     Unpack {
-        /// In the container.
+        /// The destination in the container.
         path: PathBuf,
-        /// Owners as in the archive; else root's.
+        /// Whether to preserve the owners in the archive. Otherwise files are owned by root.
         keep_owners: bool,
-        /// The path must be a folder.
+        /// Whether the destination must be an existing directory.
         must_be_folder: bool,
     },
 }
 
-/// The files of a container that does not run.
+/// The information needed to mount a stopped container's filesystem.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StoppedFiles {
-    /// Its layers.
+    /// The container's layers.
     pub rootfs: Rootfs,
-    /// Volumes and folders of the host's that it has.
+    /// The container's volumes and bind mounts.
     pub mounts: Vec<Mount>,
-    /// Places of what it has only while it runs, and which may lie over parts of those.
+    /// Mount points that exist only while the container runs and may hide parts of `mounts`.
     pub covered: Vec<PathBuf>,
-    /// Its root can't be written to.
+    /// Whether the rootfs is read-only.
     pub read_only: bool,
-    /// The host's ids that its own users have; a copy has no more rights than their root.
+    /// The host ID range of the container's user namespace, if any. The copy runs as root of that
+    /// namespace.
     pub users: Option<IdRange>,
 }
 
-/// Whose files.
+/// How the helper reaches a container's filesystem.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Files {
     Running {
-        /// The container's first process.
+        /// The PID of the container's init process.
         pid: libc::pid_t,
-        /// Its mount namespace: the number may come to mean another process.
+        /// The inode of its mount namespace, to detect PID reuse.
         namespace: u64,
-        /// When that process began: the number of a namespace that has ended is given out again too.
+        /// The process start time, because namespace inodes are reused too.
         born: u64,
-        /// Its root, without what is mounted in it.
+        /// The path of the rootfs without submounts.
         bare_root: PathBuf,
-        /// What that is: its path goes by the pid of the shim, which the container may outlive.
+        /// The device and inode of `bare_root`. Its path goes through the shim's PID, and the
+        /// container may outlive the shim.
         root_identity: Option<(u64, u64)>,
     },
-    /// Mounted at the folder, where nobody else sees it.
+    /// A stopped container, to be mounted at the given directory in a private mount namespace.
     Stopped(StoppedFiles, PathBuf),
 }
 
 impl Files {
-    /// Those of a container that runs; none when the process has ended.
+    /// Identifies a running container's filesystem. Returns `None` if the process has exited.
     pub(crate) fn of(pid: u32, dir: &Path) -> Option<Self> {
         let pid = pid as libc::pid_t;
         let bare_root = dir.join(shim::BARE_ROOT);
@@ -128,10 +133,10 @@ fn identity(found: io::Result<fs::Metadata>) -> Option<(u64, u64)> {
     found.ok().map(|found| (found.dev(), found.ino()))
 }
 
-/// In ticks since the boot (proc_pid_stat(5), `starttime`).
+/// Returns a process's start time in ticks since boot (proc_pid_stat(5), `starttime`).
 fn birth(pid: libc::pid_t) -> Option<u64> {
     let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    // Its name, which comes before, may be anything.
+    // Skip the command name, which may contain any character.
     let fields = stat.rsplit(|byte| *byte == b')').next()?;
     str::from_utf8(fields).ok()?.split_whitespace().nth(19)?.parse().ok()
 }
@@ -152,7 +157,8 @@ pub struct ArchiveProcess {
 }
 
 impl ArchiveProcess {
-    /// `layer` is what the container writes to, with a claim where it is to be mounted.
+    /// Spawns the helper. `layer` is the container's writable layer, and `claim` is its mount claim
+    /// if the helper has to mount it.
     pub(crate) async fn start(
         program: &Path,
         files: &Files,
@@ -165,40 +171,42 @@ impl ArchiveProcess {
         command.arg0(NAME).env_clear().current_dir("/").kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn()?;
-        // Its number is its own until it is waited for.
+        // The PID cannot be reused until the child is reaped.
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
         let copier = copies.add(layer, sys::Process::find(pid)?, claim)?;
-        // Not as an argument: those are short, and every login reads them.
+        // Send the request on stdin, because arguments are limited in size and visible to local
+        // users.
         let work = shim_protocol::frame(
             shim_protocol::OK,
             &serde_json::to_vec(&(files, layer, archive, origins))?,
         );
         if let Some(input) = &mut child.stdin {
-            // Its end tells why it has not listened.
+            // If the helper does not read the request, its exit status explains why.
             let _ = input.write_all(&work).await;
         }
         Ok(Self { child, _copier: copier })
     }
 
-    /// Where the archive goes that is to be unpacked. None when it has been taken.
+    /// Takes the pipe for the archive to extract. Returns `None` if it was already taken.
     pub fn input(&mut self) -> Option<ChildStdin> {
         self.child.stdin.take()
     }
 
-    /// Where the archive comes from. None when it has been taken.
+    /// Takes the pipe that carries the packed archive. Returns `None` if it was already taken.
     pub fn output(&mut self) -> Option<ChildStdout> {
         self.child.stdout.take()
     }
 
-    /// Waits for its end.
+    /// Waits for the helper to exit.
     ///
     /// # Errors
-    /// Why it has not done all.
+    ///
+    /// Returns the helper's error if the operation did not complete.
     pub async fn end(mut self) -> Result<(), ArchiveError> {
         drop((self.child.stdin.take(), self.child.stdout.take()));
         let mut said = Vec::new();
         if let Some(mut stderr) = self.child.stderr.take() {
-            // What can be read of it is better than nothing.
+            // Use whatever output could be read.
             let _ = stderr.read_to_end(&mut said).await;
         }
         let status =
@@ -214,8 +222,8 @@ impl ArchiveProcess {
     }
 }
 
-/// Does the work when this process is one for it, and then never returns. What went wrong is on
-/// standard error, as JSON.
+/// Runs the archive operation and exits if this process was started as the helper. Errors are
+/// written to standard error as JSON.
 pub(crate) fn run_if_asked() {
     if std::env::args_os().next().is_none_or(|name| name != NAME) {
         return;
@@ -228,7 +236,7 @@ pub(crate) fn run_if_asked() {
         Ok(()) => 0,
         Err(error) => {
             let words = serde_json::to_vec(&error).unwrap_or_default();
-            // Nobody listens any more, if this fails.
+            // This fails only if the agent is no longer listening.
             let _ = io::stderr().write_all(&words);
             1
         }
@@ -236,7 +244,7 @@ pub(crate) fn run_if_asked() {
     sys::exit_now(code)
 }
 
-/// What comes first on standard input. Without a buffer: an archive may follow.
+/// Reads the request from standard input. The read is unbuffered because an archive may follow.
 fn read_work() -> io::Result<(Files, PathBuf, Archive, Origins)> {
     let mut input = fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
     Ok(serde_json::from_slice(&shim_protocol::read_frame(&mut input)?.1)?)
@@ -264,33 +272,34 @@ fn run(
     }
 }
 
-/// Makes the container's root this process's, and opens it. `bare`: without what is mounted in it.
+/// Chroots into the container's rootfs and opens it. `bare` excludes the container's mounts.
 fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
     let say = |error: nix::Error| error.to_string();
     let words = |error: io::Error| error.to_string();
-    // Whom a container shows the host's processes to may not look into this one.
+    // Prevent containers in the host PID namespace from inspecting this process.
     sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(words)?;
-    // Until this process ends, whatever becomes of the agent.
+    // Hold the layer lock until this process exits, even if the agent exits first.
     std::mem::forget(upperdir_lock::share(layer).map_err(words)?);
     let mut kept = None;
     let mut user = None;
     match files {
         Files::Running { pid, namespace, born, bare_root, root_identity } => {
-            // Before it is seen that the container is the same: then no other has its root's device.
+            // Open the root before verifying the container, so that its device number cannot be
+            // reused in between.
             let opened = bare.then(|| fs::File::open(bare_root));
             let users = sys::namespace_of(pid, "user");
             let mounts = sys::namespace_of(pid, "mnt").ok().filter(|_| birth(*pid) == Some(*born));
             let Some(mounts) = mounts.filter(|found| inode(found).ok() == Some(*namespace)) else {
-                return Err("it has just ended; try again".to_owned());
+                return Err("the container has just exited; try again".to_owned());
             };
             kept = opened.transpose().map_err(words)?;
             let is_its = |root: &fs::File| {
                 root_identity.is_some() && identity(root.metadata()) == *root_identity
             };
             if !kept.as_ref().is_none_or(is_its) {
-                return Err("its shim has just ended".to_owned());
+                return Err("the container's shim has just exited".to_owned());
             }
-            // A kernel may have none.
+            // The kernel may not support user namespaces.
             let own = sys::namespace_of("self", "user").and_then(|own| inode(&own)).ok();
             if own.is_some() {
                 user = Some(users.map_err(words)?).filter(|users| inode(users).ok() != own);
@@ -303,32 +312,34 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
             nix::unistd::chdir(at).map_err(say)?;
         }
     }
-    // A device may take a file's place after it was looked at. To open one has effects of its own, and
-    // the container's device rules don't hold for this process: in this view of the files none opens.
-    // All of it is in a mount namespace of this process's own.
+    // A file can be swapped for a device after it was checked. Opening a device has side effects,
+    // and the container's device rules do not apply to this process, so remount everything `nodev`
+    // in a private mount namespace.
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS).map_err(say)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).map_err(say)?;
     let tree = match (kept, bare) {
         (Some(kept), _) => kept.into(),
         (None, true) => sys::clone_mount(Path::new("."), false).map_err(words)?,
-        // What is mounted nowhere has no way up: a link with more `..` than folders would lead nowhere.
+        // Use the attached tree: on a detached mount, a symlink with excess `..` components would
+        // fail to resolve.
         (None, false) => fs::File::open(".").map_err(words)?.into(),
     };
     sys::restrict_mount(tree.as_fd(), MsFlags::MS_NODEV, true).map_err(words)?;
     nix::unistd::fchdir(tree.as_fd()).map_err(say)?;
     nix::unistd::chroot(".").map_err(say)?;
     nix::unistd::chdir("/").map_err(say)?;
-    // Files get the rights that they are made with.
+    // Create files with exactly the requested mode.
     nix::sys::stat::umask(nix::sys::stat::Mode::empty());
     if let Some(handle) = user {
-        // Owners are as the container sees them.
+        // Join the user namespace so that owners match the container's view.
         enter_user_namespace(handle.as_fd())?;
     }
     Folder::at(Path::new("/")).map_err(words)
 }
 
-/// As the container has them when it runs. Returns the user namespace that they are mounted for.
+/// Mounts a stopped container's filesystem as it would be at runtime. Returns the user namespace of
+/// the mounts, if any.
 fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<fs::File>, String> {
     let none = None::<&str>;
     let say = |error: nix::Error| error.to_string();
@@ -341,7 +352,7 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<f
     let user = user.map(|made| made.user);
     let handle = user.as_ref().map(AsFd::as_fd);
     if user.is_some() {
-        // Room for the mapped layers, which the root then covers.
+        // Scratch space for the ID-mapped layers. The rootfs is mounted over it.
         mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), none).map_err(say)?;
     }
     let root = mount_root(at, &files.rootfs, at, files.users.zip(handle))?;
@@ -350,7 +361,8 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<f
     let mut in_memory = Vec::new();
     for mount in &files.mounts {
         match bind(&root, &mut nesting, mount, handle) {
-            // Its place is missing in a folder that can only be read, where none is made.
+            // Skip a mount whose mount point is missing and cannot be created in a read-only
+            // directory.
             Err(error)
                 if matches!(error.raw_os_error(), Some(libc::EROFS | libc::EXDEV))
                     || NotMade::is(&error) => {}

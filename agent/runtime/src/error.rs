@@ -1,66 +1,66 @@
-//! What can go wrong with a container, in the runtime's words.
+//! The runtime's error type.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why the runtime could not do what it was asked.
+/// An error from a container runtime operation.
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
-    /// A file, folder or socket of the runtime's.
+    /// An operation on a runtime file, directory or socket failed.
     #[error("{what} {}: {source}", path.display())]
     Io {
-        /// What was tried: "create", "read".
+        /// The attempted action, such as "create" or "read".
         what: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// A system call of the runtime's own.
+    /// A system call failed.
     #[error("{what}: {source}")]
     System {
-        /// What was tried.
+        /// The attempted action.
         what: &'static str,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// There is no such container.
     #[error("no such container: {0}")]
     Missing(String),
-    /// A container of that id is there already.
-    #[error("container {0} exists already")]
+    /// A container with this ID already exists.
+    #[error("container {0} already exists")]
     Exists(String),
-    /// The container's set-up failed; nothing of it remains.
-    #[error("container can't be set up: {0}")]
+    /// Container setup failed and was rolled back.
+    #[error("cannot set up the container: {0}")]
     Setup(String),
-    /// The command to run can't be executed (exit code 126) or is not there (127), as in Docker.
+    /// The command is not executable (exit code 126) or was not found (127), as in Docker.
     #[error("{message}")]
     Exec {
-        /// 126 or 127.
+        /// The exit code: 126 or 127.
         code: i32,
-        /// Names the command and says why.
+        /// A message that names the command and the cause.
         message: String,
     },
-    /// The container's shim is gone or does not answer.
-    #[error("the shim of container {id} does not answer: {source}")]
+    /// The container's shim has exited or is not responding.
+    #[error("the shim of container {id} is not responding: {source}")]
     Shim {
-        /// The container.
+        /// The container ID.
         id: String,
-        /// What the socket said.
+        /// The socket error.
         #[source]
         source: io::Error,
     },
-    /// The container is not in a state in which that can be done.
+    /// The operation is not allowed in the container's current state.
     #[error("container {id} is {state}")]
     State {
-        /// The container.
+        /// The container ID.
         id: String,
-        /// Its state.
+        /// The container's current state.
         state: &'static str,
     },
-    /// A setting that can't be.
+    /// A setting is invalid or is not supported on this host.
     #[error("{0}")]
     Invalid(String),
 }

@@ -1,8 +1,7 @@
-//! A container's first process, from its birth in new namespaces to the exec of its command.
+//! The container's init process, from the clone into new namespaces until it execs the command.
 //!
-//! It runs in the child that the shim cloned. It sets everything up, says so, waits for the word
-//! to start, and execs. Whatever fails is told to the shim over a pipe; the pipe closing on exec
-//! is the good news.
+//! It sets up the container, reports that it is ready, waits for the start message and execs.
+//! Errors are reported to the shim over a pipe. The pipe closing on exec signals success.
 
 pub(crate) mod hooks;
 mod idmap;
@@ -39,20 +38,22 @@ use nested_mounts::Nesting;
 use process::{Crossing, ExecFailure, NOT_EXECUTABLE, Prepared};
 use terminal::Terminal;
 
-/// The shim's end of the container's terminal comes with it.
+/// Message that carries the master side of the container's terminal.
 pub(crate) const TERMINAL: u8 = b'T';
-/// The container's root comes with it, without what is mounted in it.
+/// Message that carries the container's rootfs without submounts.
 pub(crate) const ROOT: u8 = b'/';
-/// Set-up is done; the shim answers with [`START`].
+/// Message that setup is complete. The shim replies with [`START`].
 pub(crate) const READY: u8 = b'R';
-/// An error follows: its text to the end.
+/// Message that setup failed. The rest of the stream is the error text.
 pub(crate) const FAILED: u8 = b'F';
-/// The word to go on.
+/// Message from the shim that starts the command.
 pub(crate) const START: u8 = b'S';
 
-/// Never returns. `words` come from the shim, `setting_up` goes to it until the word to start, and `report`
-/// from then on. Where the container joins another's pid namespace,
-/// the command is a `successor` of this process, which stays outside.
+/// Sets up the container and execs its command.
+///
+/// `words` carries messages from the shim. Status is sent on `setting_up` before the start message
+/// and on `report` afterwards. If the container joins another container's PID namespace, the
+/// command runs as `successor` and this process stays outside.
 pub(crate) fn run(
     settings: &Settings,
     words: OwnedFd,
@@ -71,37 +72,41 @@ pub(crate) fn run(
     let mut word = [0];
     let told = setting_up.write_all(&[READY]).and_then(|()| words.read_exact(&mut word));
     if told.is_err() || word[0] != START {
-        // The shim is gone or has been told to give up: nobody to report to.
+        // The shim has exited or cancelled the start, so there is no need to report.
         sys::exit_now(1);
     }
-    // Who may trace it can take what it has open, and a socket leads to the process that has made it (SO_PEERPIDFD).
+    // Close these now: a tracer could take them, and a socket gives access to its creator
+    // (SO_PEERPIDFD).
     drop((words, setting_up));
     let crossing = successor.map(|command| Crossing { command, terminal: terminal.is_some() });
     if let Some(terminal) = terminal {
         let taken = terminal::take_over(&terminal).and_then(|()| match &crossing {
             Some(_) => Ok(()),
-            None => terminal::control().map_err(|error| format!("control the terminal: {error}")),
+            None => terminal::control()
+                .map_err(|error| format!("set the controlling terminal: {error}")),
         });
         if let Err(message) = taken {
             fail(&mut report, NOT_EXECUTABLE, &message);
         }
     }
-    // Paths of the container's are walked from here on, and its volumes may be others' too.
+    // Close host descriptors before resolving container paths, which other containers may control
+    // through shared volumes.
     if let Err(error) = sys::close_others(&[report.as_fd()]) {
-        fail(&mut report, NOT_EXECUTABLE, &format!("close what is the host's: {error}"));
+        fail(&mut report, NOT_EXECUTABLE, &format!("close host file descriptors: {error}"));
     }
     let ExecFailure { code, message } = prepared.exec(crossing.as_ref());
     fail(&mut report, code, &message)
 }
 
-/// `kind`: [`FAILED`], or after the word to start the exit code of a command that could not be executed.
+/// Reports an error to the shim and exits. `kind` is [`FAILED`] during setup, and afterwards the
+/// exit code for the failed exec.
 fn fail(report: &mut impl Write, kind: u8, message: &str) -> ! {
-    // With the shim gone there is nobody left to tell.
+    // This fails only if the shim has exited.
     let _ = report.write_all(&[kind]).and_then(|()| report.write_all(message.as_bytes()));
     sys::exit_now(1)
 }
 
-/// Returns the container's end of its terminal, too, where it has one.
+/// Sets up namespaces and mounts. Also returns the slave side of the terminal, if there is one.
 fn prepare(
     settings: &Settings,
     report: &UnixStream,
@@ -117,14 +122,15 @@ fn prepare(
         unshare(CloneFlags::CLONE_NEWCGROUP).map_err(say("new cgroup namespace"))?;
     }
     let processes = joined.pids.as_ref().map(File::try_clone).transpose();
-    let processes = processes.map_err(|error| format!("hold the other pid namespace: {error}"))?;
+    let processes = processes
+        .map_err(|error| format!("duplicate the shared PID namespace descriptor: {error}"))?;
     let joins_processes = processes.is_some();
     for namespace in joined.entered.drain(..) {
         setns(namespace, CloneFlags::empty())
             .map_err(say("enter another container's namespace"))?;
     }
     for namespace in user.iter().flat_map(|user| &user.others) {
-        setns(namespace, CloneFlags::empty()).map_err(say("enter a namespace of its own"))?;
+        setns(namespace, CloneFlags::empty()).map_err(say("enter the container's namespace"))?;
     }
     if let Some(hostname) = plan.spec.hostname() {
         nix::unistd::sethostname(hostname).map_err(say("set the host name"))?;
@@ -135,7 +141,7 @@ fn prepare(
     let (root, nesting) =
         mounts::set_up(dir, &plan, user.as_ref().map(|user| user.user.as_fd()), joined)?;
     let host = Root::own().map_err(|error| format!("open the host's root: {error}"))?;
-    // Another's /proc may be write-protected, and does not show this process.
+    // A shared /proc may be read-only and does not contain this process.
     set_sysctls(if joins_processes { &host } else { &root }, &plan)?;
     host.procfs()
         .map_err(|error| format!("open the host's /proc: {error}"))
@@ -145,10 +151,10 @@ fn prepare(
     let terminal = match plan.terminal {
         true => {
             let Terminal { master, slave } = open_console(&root, &nesting, &plan, prepared.uid())?;
-            // As the host's root: a container's users could not send it while others who are the same to the
-            // kernel have sent too many (unix(7), "ETOOMANYREFS").
+            // Send while still host root. A mapped user can be blocked by other processes with the
+            // same UID that have too many descriptors in flight (unix(7), "ETOOMANYREFS").
             sys::send_descriptor(report, TERMINAL, master.as_fd())
-                .map_err(|error| format!("hand the terminal over: {error}"))?;
+                .map_err(|error| format!("send the terminal to the shim: {error}"))?;
             Some(slave)
         }
         false => None,
@@ -156,34 +162,38 @@ fn prepare(
     masked_paths::protect(&root, &nesting, &plan)?;
     drop(nesting);
     mounts::switch_root(&root)?;
-    hand_over_root(report).map_err(|error| format!("hand the root over: {error}"))?;
-    // In a user namespace they are locked below. Who may mount has the host, and may want to unmount.
+    hand_over_root(report).map_err(|error| format!("send the rootfs to the shim: {error}"))?;
+    // With a user namespace, mounts are locked further below. A container that may mount already
+    // controls the host and may need to unmount.
     if user.is_none() && !prepared.may_mount() {
         let locked = mount_lock::lock(report).and_then(|()| Root::own());
         let root = locked.map_err(|error| format!("lock the mounts: {error}"))?;
-        // Its /dev/null is of the mounts that it had, and has lost its name with them.
+        // Reopen /dev/null, because the open descriptor belongs to the old mounts and no longer has
+        // a path.
         process::own_streams(&root, prepared.uid())?;
     }
     if let Some(processes) = processes {
-        setns(processes, CloneFlags::CLONE_NEWPID).map_err(say("enter the other pid namespace"))?;
+        setns(processes, CloneFlags::CLONE_NEWPID)
+            .map_err(say("enter the shared PID namespace"))?;
     }
     if let Some(user) = user {
         enter_user_namespace(user.user.as_fd())?;
-        // Its mounts belong to it from here on: what the host's root has made is locked in place.
-        unshare(CloneFlags::CLONE_NEWNS).map_err(say("make the mounts its own"))?;
+        // A mount namespace owned by the user namespace locks the mounts created by host root.
+        unshare(CloneFlags::CLONE_NEWNS).map_err(say("unshare the mount namespace"))?;
     }
     Ok((prepared, terminal.map(terminal::by_its_name)))
 }
 
-/// Once they are locked, the root can't be had without what is mounted in it, which an export needs.
+/// Sends the shim a mount of the rootfs without submounts, for exports. It cannot be obtained once
+/// the mounts are locked.
 fn hand_over_root(shim: &UnixStream) -> std::io::Result<()> {
     let bare = sys::clone_mount(Path::new("/"), false)?;
     sys::restrict_mount(bare.as_fd(), MsFlags::MS_NODEV, false)?;
     sys::send_descriptor(shim, ROOT, bare.as_fd())
 }
 
-/// Makes this process root of a user namespace, and nobody outside. The handle is the namespace's
-/// file or a process's that is in it.
+/// Joins a user namespace and becomes its root user. `handle` is a namespace file or the pidfd of a
+/// member process.
 pub(crate) fn enter_user_namespace(handle: BorrowedFd<'_>) -> Result<(), String> {
     let say = |what: &'static str| move |error: nix::Error| format!("{what}: {error}");
     setns(handle, CloneFlags::CLONE_NEWUSER).map_err(say("enter the user namespace"))?;
@@ -196,12 +206,12 @@ pub(crate) fn enter_user_namespace(handle: BorrowedFd<'_>) -> Result<(), String>
     become_root().map_err(say("become root of the user namespace"))
 }
 
-/// The container's terminal, which also stands at /dev/console (runtime-spec, "process.terminal").
+/// Opens the container's terminal and mounts it at /dev/console (runtime-spec, "process.terminal").
 fn open_console(root: &Root, nesting: &Nesting, plan: &Plan, uid: u32) -> Result<Terminal, String> {
     let size = plan.spec.process().as_ref().and_then(|process| process.console_size());
     let size = size.map_or((0, 0), |size| (size.width() as u16, size.height() as u16));
     let terminal = terminal::open(root, size)?;
-    let say = |error: std::io::Error| format!("set /dev/console up: {error}");
+    let say = |error: std::io::Error| format!("set up /dev/console: {error}");
     let uid = plan.ids.map_or(uid, |ids| ids.outside((uid, 0)).0);
     nix::unistd::fchown(&terminal.slave, Some(nix::unistd::Uid::from_raw(uid)), None)
         .map_err(|error| say(error.into()))?;

@@ -1,4 +1,5 @@
-//! What the agent hands to a container's init, resolved as far as it can be outside.
+//! Configuration that the agent passes to a container's init process, resolved as far as possible
+//! on the host.
 
 use std::path::{Path, PathBuf};
 
@@ -10,84 +11,88 @@ use crate::security::seccomp::Program;
 /// The container's root file system.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Rootfs {
-    /// An image's layers with a writable folder on top.
+    /// An overlay of the image layers and a writable directory.
     Overlay {
-        /// Read-only folders, the topmost first.
+        /// Read-only layer directories, topmost first.
         lower: Vec<PathBuf>,
-        /// Where changes go.
+        /// Writable layer directory.
         upper: PathBuf,
-        /// Scratch for the kernel, on the same file system as `upper`.
+        /// Overlayfs work directory, on the same file system as `upper`.
         work: PathBuf,
-        /// Nobody needs the changes after the host's end. Else the kernel has the whole disk written whenever such a mount
-        /// goes, or a command calls fsync(2) (overlayfs.rst, "Volatile mount").
+        /// Whether changes may be lost on a host crash or reboot. Without this option, the kernel
+        /// syncs to disk on every unmount and fsync(2) (overlayfs.rst, "Volatile mount").
         is_volatile: bool,
     },
 }
 
-/// The host's ids that a container's are mapped to, from 0 on.
+/// Range of host UIDs and GIDs that a container's IDs map to, starting at container ID 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdRange {
-    /// The host's number of the container's user 0.
+    /// Host UID of the container's UID 0.
     pub uid: u32,
-    /// The host's number of the container's group 0.
+    /// Host GID of the container's GID 0.
     pub gid: u32,
-    /// How many users, and how many groups.
+    /// Number of mapped UIDs, and of mapped GIDs.
     pub count: u32,
 }
 
 impl IdRange {
-    /// Those who make user namespaces, and so have all rights there. No container has them: its root could leave a set-user-id
-    /// program of such a number to a login. They come behind those that systemd keeps for containers.
+    /// IDs reserved for the owners of user namespaces, which hold all capabilities in them. These
+    /// IDs are never mapped into a container, whose root user could otherwise give a local user a
+    /// setuid binary with such an ID. The range follows the one that systemd reserves for
+    /// containers.
     pub const OWNERS: Self = Self { uid: 0x7000_0000, gid: 0x7000_0000, count: 0x100_0000 };
 
-    /// The host's numbers of a user and a group of the container's.
+    /// Maps a container UID and GID to host IDs.
     pub(crate) fn outside(self, (uid, gid): (u32, u32)) -> (u32, u32) {
         (self.uid.saturating_add(uid), self.gid.saturating_add(gid))
     }
 
-    /// Whether a user and a group of the host's are both the container's. Over their files its root has all rights,
-    /// and over no others (user_namespaces(7), "Capabilities").
+    /// Returns whether a host UID and GID are both mapped into the container. The capabilities of
+    /// the container's root user apply only to files with such owners (user_namespaces(7),
+    /// "Capabilities").
     pub(crate) fn has(self, (uid, gid): (u32, u32)) -> bool {
         let is_in = |first: u32, id: u32| id.checked_sub(first).is_some_and(|id| id < self.count);
         is_in(self.uid, uid) && is_in(self.gid, gid)
     }
 }
 
-/// All that init needs, read once from `plan.json` in the container's folder.
+/// Configuration for init, read once from `plan.json` in the container's directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) spec: Spec,
     pub(crate) rootfs: Rootfs,
-    /// `user[:group]` by name or number, looked up in the container's own files.
+    /// `user[:group]`, by name or ID, resolved against the container's passwd and group files.
     pub(crate) user: String,
     pub(crate) additional_groups: Vec<String>,
     pub(crate) capabilities: u64,
     pub(crate) last_capability: u32,
     pub(crate) seccomp: Option<Program>,
-    /// Hierarchies to show read-only under /sys/fs/cgroup: folder name and mount options; empty
-    /// on hosts that have v2 alone.
+    /// Directory name and mount options of each hierarchy to mount read-only under /sys/fs/cgroup.
+    /// Empty on hosts with only cgroup v2.
     pub(crate) cgroup_v1: Vec<(String, String)>,
-    /// Run under a small init that reaps and forwards signals.
+    /// Whether to run under a minimal init that reaps zombies and forwards signals.
     pub(crate) init: bool,
-    /// A terminal as standard input, output and error.
+    /// Whether to allocate a TTY for stdio.
     pub(crate) terminal: bool,
-    /// Users and groups are those of a user namespace; none: the host's.
+    /// ID mapping of the user namespace, or `None` to use the host's user namespace.
     pub(crate) ids: Option<IdRange>,
-    /// See its own cgroup as the topmost.
+    /// Whether to create a private cgroup namespace.
     pub(crate) cgroup_namespace: bool,
-    /// Confinement by AppArmor: a profile's name; empty: none.
+    /// AppArmor profile name, or empty for none.
     pub(crate) apparmor: String,
-    /// Confinement by SELinux: a label; empty: none.
+    /// SELinux label, or empty for none.
     pub(crate) label: String,
 }
 
 impl Plan {
-    /// That of the container with this folder.
+    /// Reads the plan from the container directory `dir`.
     pub(crate) fn read(dir: &Path) -> Result<Self, String> {
         let path = Self::path(dir);
-        let text =
-            std::fs::read(&path).map_err(|error| format!("read {}: {error}", path.display()))?;
-        serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))
+        let text = std::fs::read(&path)
+            .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        serde_json::from_slice(&text)
+            .map_err(|error| format!("cannot parse {}: {error}", path.display()))
     }
 
     pub(crate) fn path(dir: &Path) -> PathBuf {
@@ -95,53 +100,54 @@ impl Plan {
     }
 }
 
-/// A process to start in a container that runs.
+/// A request to start a process in a running container.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ExecRequest {
     /// Command and arguments.
     pub args: Vec<String>,
-    /// `NAME=value`; added to the container's own.
+    /// `NAME=value` pairs added to the container's environment.
     pub env: Vec<String>,
-    /// Working directory; empty: the container's.
+    /// Working directory. If empty, the container's working directory is used.
     pub cwd: String,
-    /// `user[:group]`; empty: the container's.
+    /// `user[:group]` to run as. If empty, the container's user is used.
     pub user: String,
-    /// Killed after this long; 0: never.
+    /// Time in milliseconds after which the process is killed, or 0 for no timeout.
     pub timeout_ms: u64,
-    /// Bytes of output kept, of standard output and error together; what is more is dropped. Not
-    /// for one that is attached to.
+    /// Maximum bytes of combined stdout and stderr to collect. Excess output is discarded. Does not
+    /// apply to attached execs.
     pub max_output: usize,
-    /// A terminal as standard input, output and error.
+    /// Whether to allocate a TTY for stdio.
     pub terminal: bool,
-    /// The terminal's columns and rows; 0: the kernel's default.
+    /// TTY size as (columns, rows), or 0 for the kernel default.
     pub size: (u16, u16),
-    /// Standard input stays open for whoever attaches.
+    /// Whether to keep stdin open for the attached client.
     pub stdin: bool,
-    /// All capabilities and no seccomp filter.
+    /// Whether to grant all capabilities and disable seccomp.
     pub privileged: bool,
-    /// What becomes of its streams.
+    /// How the process's stdio is handled.
     pub mode: ExecMode,
 }
 
-/// What becomes of an exec's standard streams.
+/// How the stdio of an exec process is handled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExecMode {
-    /// Kept until it ends, and returned.
+    /// Buffer the output and return it when the process exits.
     #[default]
     Collect,
-    /// Carried by the connection.
+    /// Stream stdio over the connection.
     Attach,
-    /// Dropped; the answer comes when it has started.
+    /// Discard the output and respond as soon as the process has started.
     Detach,
 }
 
-/// How an exec ended.
+/// Result of a finished exec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecResult {
-    /// As a shell has it: 126, 127, 128 + signal.
+    /// Exit code, following shell conventions: 126 if not executable, 127 if not found, 128 + N for
+    /// signal N.
     pub exit_code: i32,
-    /// The first bytes that it wrote.
+    /// Combined stdout and stderr, truncated to the requested limit.
     pub output: Vec<u8>,
-    /// It was killed because it ran longer than it may.
+    /// Whether the process was killed for exceeding its timeout.
     pub timed_out: bool,
 }

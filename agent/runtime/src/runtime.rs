@@ -1,4 +1,4 @@
-//! The agent's handle on all containers of the host's.
+//! The agent's interface for managing all containers on the host.
 
 mod create;
 mod shim_client;
@@ -31,25 +31,27 @@ use crate::shim_spawner::{PATIENCE, Spawner};
 use crate::sys;
 use shim_client::blocking;
 
-/// For a shim to take a signal on. What it is asked to kill is killed without it as well.
+/// Timeout for a shim to acknowledge a kill request. The processes are also killed through their
+/// cgroup.
 const KILL_PATIENCE: Duration = Duration::from_secs(10);
 
-/// For a shim that ends by itself to write its exit record.
+/// Time allowed for an exiting shim to write its exit record.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// Between two looks at a container that nobody can tell about yet.
+/// Polling interval while a container's state is undetermined.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Where the runtime keeps things.
+/// Configuration for a [`Runtime`].
 #[derive(Debug, Clone)]
 pub struct RuntimeConfig {
-    /// A folder for each container below it; on a tmpfs, gone after a reboot.
+    /// Runtime state directory, with one subdirectory per container. Located on a tmpfs, so a
+    /// reboot clears it.
     pub run_dir: PathBuf,
-    /// The cgroup that all containers' groups are in, from each hierarchy's root.
+    /// Default parent cgroup for containers, relative to the root of each hierarchy.
     pub cgroup_parent: String,
 }
 
-/// A handle; clones share it.
+/// Handle to the container runtime. Clones share the same state.
 #[derive(Clone)]
 pub struct Runtime {
     shared: Arc<Shared>,
@@ -60,24 +62,26 @@ struct Shared {
     spawner: Arc<Spawner>,
     cgroups: Cgroups,
     last_capability: u32,
-    /// The default filter for each set of capabilities asked for so far.
+    /// Cache of compiled default seccomp filters, keyed by capability set.
     filters: Mutex<Vec<(u64, Option<Program>)>>,
     copies: Copies,
 }
 
 impl Runtime {
-    /// Takes the run folder over; containers in it are as they were.
+    /// Opens the runtime on its run directory, leaving existing containers untouched.
     ///
     /// # Errors
-    /// The folder can't be made, or the host has no cgroups.
+    ///
+    /// Returns an error if the directory cannot be created or the host has no cgroups.
     pub fn open(config: RuntimeConfig) -> Result<Self, RuntimeError> {
         if apparmor::is_enabled() {
             thread::spawn(apparmor::is_default_loaded);
         }
         if crate::launch::mount_lock::allows_none() {
             tracing::warn!(
-                "this host allows no user namespaces (user.max_user_namespaces), so containers' mounts are not \
-                 locked: on older kernels two containers with a common volume can become the host's root"
+                "cannot lock container mounts because user namespaces are disabled on this host \
+                 (user.max_user_namespaces); on older kernels, two containers that share a \
+                 volume can gain root on the host"
             );
         }
         let dir = &config.run_dir;
@@ -97,14 +101,14 @@ impl Runtime {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Which cgroup hierarchies the host has.
+    /// Returns the host's cgroup mode (v1, v2 or hybrid).
     #[must_use]
     pub fn cgroup_mode(&self) -> CgroupMode {
         self.shared.cgroups.mode()
     }
 
-    /// The copy of this program that shims are started from, for what else outlives the agent. It is there as long
-    /// as the runtime.
+    /// Returns the path of the copy of this binary that shims run from, for starting other
+    /// processes that outlive the agent. The path is valid for the lifetime of the runtime.
     #[must_use]
     pub fn program(&self) -> PathBuf {
         self.shared.spawner.binary().path()
@@ -114,89 +118,97 @@ impl Runtime {
         self.shared.config.run_dir.join(id)
     }
 
-    /// The container's control group.
+    /// Returns the container's cgroup.
     fn group(&self, id: &str) -> Group {
-        // It has none where it is in the agent's.
+        // The file does not exist if the container uses the default parent.
         let parent = fs::read_to_string(parent_file(&self.dir(id))).unwrap_or_default();
         self.shared.cgroups.group(id, &parent)
     }
 
-    /// Lets a container that was created run its command; returns the host's number of its first process, which may
-    /// be another than that which set the container up.
+    /// Starts a created container. Returns the host PID of its init process, which may differ from
+    /// the process that set up the container.
     ///
     /// # Errors
-    /// [`RuntimeError::Exec`] when the command can't be executed; the container has ended then.
+    ///
+    /// Returns [`RuntimeError::Exec`] if the command cannot be executed. The container has exited
+    /// in that case.
     pub fn start(&self, id: &str) -> Result<u32, RuntimeError> {
         match self.request(id, Request::Start, &[])? {
-            (shim_protocol::OK, pid) => {
-                pid.parse().map_err(|_| RuntimeError::Setup(format!("it runs as process {pid}")))
-            }
+            (shim_protocol::OK, pid) => pid
+                .parse()
+                .map_err(|_| RuntimeError::Setup(format!("shim returned an invalid PID: {pid}"))),
             (shim_protocol::FAILED, message) => Err(RuntimeError::Setup(message)),
             (code, message) => Err(RuntimeError::Exec { code: code.into(), message }),
         }
     }
 
-    /// Sends a signal to the container's first process.
+    /// Sends a signal to the container's init process.
     ///
     /// # Errors
-    /// The container is not there or has ended.
+    ///
+    /// Returns an error if the container does not exist or has exited.
     pub fn signal(&self, id: &str, signal: i32) -> Result<(), RuntimeError> {
         let number = u8::try_from(signal)
-            .map_err(|_| RuntimeError::Invalid(format!("{signal} is no signal")))?;
+            .map_err(|_| RuntimeError::Invalid(format!("invalid signal: {signal}")))?;
         match self.request(id, Request::Signal, &[number])? {
             (shim_protocol::OK, _) => Ok(()),
             (_, message) => Err(RuntimeError::Setup(message)),
         }
     }
 
-    /// Stops all its processes where they are, and blocks until they stand still; or lets them go on.
+    /// Pauses or resumes all processes in the container. Pausing blocks until they are frozen.
     ///
     /// # Errors
-    /// The host can't, one does not stand still in time, or the container is not there.
+    ///
+    /// Returns an error if the host has no cgroup freezer, freezing times out, or the container
+    /// does not exist.
     pub fn pause(&self, id: &str, paused: bool) -> Result<(), RuntimeError> {
         self.check_exists(id)?;
         self.group(id).freeze(paused)
     }
 
-    /// Whether its processes are stopped by [`Self::pause`].
+    /// Returns whether the container has been paused with [`Self::pause`].
     #[must_use]
     pub fn is_paused(&self, id: &str) -> bool {
         self.group(id).is_frozen()
     }
 
-    /// The host's ids that its users are mapped to; none: they are the host's, or it is not there.
+    /// Returns the container's ID mapping, or `None` if it has no user namespace or does not exist.
     #[must_use]
     pub fn users(&self, id: &str) -> Option<IdRange> {
         self.check_exists(id).ok()?;
         Plan::read(&self.dir(id)).ok()?.ids
     }
 
-    /// The host's numbers of its processes.
+    /// Returns the host PIDs of the container's processes.
     #[must_use]
     pub fn processes(&self, id: &str) -> Vec<i32> {
         self.group(id).processes().iter().map(|pid| pid.as_raw()).collect()
     }
 
-    /// What it uses.
+    /// Returns the container's resource usage.
     #[must_use]
     pub fn usage(&self, id: &str) -> Usage {
         self.group(id).usage()
     }
 
-    /// Changes its limits; what is not given stays.
+    /// Updates the container's resource limits. Unset limits are left unchanged.
     ///
     /// # Errors
-    /// The kernel refuses one: it and what comes after it stay as they were.
+    ///
+    /// Returns an error if the kernel rejects a limit. That limit and the remaining limits are not
+    /// applied.
     pub fn update(&self, id: &str, limits: &LinuxResources) -> Result<(), RuntimeError> {
         self.check_exists(id)?;
         self.group(id).update(limits)
     }
 
-    /// Gives a container's volumes what its image has at their places, as is said of each. For one that does
-    /// not run yet. `remove` takes away a tree that containers may have changed.
+    /// Populates volumes with the image's content at their mount points, before the container
+    /// starts. `remove` must safely delete a directory tree that containers may have modified.
     ///
     /// # Errors
-    /// What can't be copied; the volume is as it was before.
+    ///
+    /// Returns an error if copying fails. The affected volume is left unchanged.
     pub fn fill_volumes(
         &self,
         rootfs: &Rootfs,
@@ -207,34 +219,39 @@ impl Runtime {
         fill(rootfs, volumes, &self.shared.config.run_dir, remove).map_err(RuntimeError::Setup)
     }
 
-    /// The user and group that `user[:group]` means to a container that does not run yet.
+    /// Resolves `user[:group]` to a UID and GID in the rootfs of a container that has not started.
     ///
     /// # Errors
-    /// Its files know no such user or group.
+    ///
+    /// Returns an error if the user or group does not exist in the rootfs.
     pub fn owner(&self, rootfs: &Rootfs, user: &str) -> Result<(u32, u32), RuntimeError> {
         self.make_way(upperdir_lock::of(rootfs))?;
         owner(rootfs, user, &self.shared.config.run_dir).map_err(RuntimeError::Setup)
     }
 
-    /// Tells those to end who pack or unpack a container's files: they have its mounts too.
+    /// Cancels archive processes that are copying the container's files, because they keep its
+    /// mounts in use.
     ///
     /// # Errors
-    /// Its layer is not there.
+    ///
+    /// Returns an error if the container's writable layer does not exist.
     pub fn end_copies(&self, rootfs: &Rootfs) -> Result<(), RuntimeError> {
         let layer = upperdir_lock::of(rootfs);
         self.shared.copies.end(layer).map_err(RuntimeError::io("find", layer))
     }
 
-    /// Before a new container's files are mounted: those who copy them have ten seconds more.
+    /// Gives active copies ten seconds to finish before `layer` is mounted for a new container.
     fn make_way(&self, layer: &Path) -> Result<(), RuntimeError> {
         self.shared.copies.make_way(layer).map_err(RuntimeError::io("lock", layer))
     }
 
-    /// Starts a process that packs or unpacks a container's files: those that it sees when it is there, also
-    /// when it is just being started. `stopped` is asked for those of one that is not.
+    /// Starts a process that packs or unpacks a container's files. Uses the container's own mounts
+    /// if it is running or starting. Otherwise calls `stopped` to locate the files.
     ///
     /// # Errors
-    /// The process can't be started, others have the files mounted for long, or what `stopped` says.
+    ///
+    /// Returns an error if the process cannot be started, waiting for the layer lock times out, or
+    /// `stopped` fails.
     pub async fn archive(
         &self,
         id: &str,
@@ -257,10 +274,10 @@ impl Runtime {
                 claim => break (None, Some(claim.map_err(RuntimeError::io("lock", layer))?)),
             }
             if Instant::now() >= deadline {
-                let state = "being copied already; try again when that has ended";
+                let state = "busy with another copy; try again when it has finished";
                 return Err(RuntimeError::State { id: id.to_owned(), state });
             }
-            // It is on its way up or down, or somebody copies.
+            // The container is starting or stopping, or another copy is in progress.
             tokio::time::sleep(PAUSE).await;
         };
         let files = match running {
@@ -274,34 +291,37 @@ impl Runtime {
         let layer = (layer, claim);
         let started =
             ArchiveProcess::start(&program, &files, layer, archive, origins, &self.shared.copies);
-        started.await.map_err(system("start a process for the container's files"))
+        started.await.map_err(system("start the archive process"))
     }
 
-    /// A container's files as it has them mounted, from the end of its set-up on.
+    /// Returns the mounted files of a created or running container.
     fn files_in_view(&self, id: &str) -> Option<Files> {
         let pid = || match self.state(id) {
             Ok(ContainerState::Created { pid } | ContainerState::Running { pid, .. }) => Some(pid),
             _ => None,
         };
         let first = pid()?;
-        // Still the same: what was looked at was its.
+        // Check the PID again to guard against PID reuse.
         Files::of(first, &self.dir(id)).filter(|_| pid() == Some(first))
     }
 
-    /// Kills everything in the container: all that is in its cgroup, and its first process wherever that is,
-    /// which takes the whole pid namespace along. A shim that hangs would tell nobody of the
-    /// end, and is killed too.
+    /// Kills all processes in the container's cgroup, and its init process even if it has left the
+    /// cgroup. Killing init terminates the whole PID namespace. A hung shim would never report the
+    /// exit, so it is killed too.
     ///
     /// # Errors
-    /// There is no such container, or a process can't be killed.
+    ///
+    /// Returns an error if the container does not exist or a process cannot be killed.
     pub fn kill_all(&self, id: &str) -> Result<(), RuntimeError> {
         self.check_exists(id)?;
         self.kill_processes(id)
     }
 
-    /// Who waits for the container's end may have removed it before this is through: that is no failure.
+    /// Kills the container's processes. Succeeds even if a waiter removes the container
+    /// concurrently.
     fn kill_processes(&self, id: &str) -> Result<(), RuntimeError> {
-        // Both at once: one in the group may be what the shim waits for, or keep the group's folder locked.
+        // Do both concurrently: a process in the cgroup may be blocking the shim or holding a lock
+        // on the cgroup directory.
         thread::scope(|scope| {
             let first = thread::Builder::new().spawn_scoped(scope, || self.kill_first(id));
             let killed = self.group(id).kill().map_err(RuntimeError::io("kill", &self.dir(id)));
@@ -310,19 +330,20 @@ impl Runtime {
         })
     }
 
-    /// Lets those die that are paused and have been killed with the PID namespace of another, which waits for them
-    /// (pid_namespaces(7)). The v1 freezer holds back even SIGKILL.
+    /// Finishes killing paused containers whose processes all have SIGKILL pending. This happens
+    /// when they share the PID namespace of a container that is exiting. The cgroup v1 freezer
+    /// delays SIGKILL, and the namespace's init cannot exit before they do (pid_namespaces(7)).
     pub fn release_killed(&self) {
         for id in self.list().unwrap_or_default() {
             let group = self.group(&id);
             if group.is_frozen() && group.processes().iter().all(|pid| is_killed(pid.as_raw())) {
-                // Its own end tells of what is wrong.
+                // Any problem is reported when that container is stopped.
                 let _ = group.kill();
             }
         }
     }
 
-    /// Has the shim kill the first process.
+    /// Sends SIGKILL to the init process through the shim.
     fn kill_first(&self, id: &str) -> Result<(), RuntimeError> {
         let number = [libc::SIGKILL as u8];
         match self.request_within(id, Request::Signal, &number, Some(KILL_PATIENCE)) {
@@ -333,8 +354,8 @@ impl Runtime {
         Ok(())
     }
 
-    /// Kills a container's shim, by the socket that it listens on: as long as somebody does, the number is its
-    /// (unix(7), "SO_PEERCRED").
+    /// Kills a container's shim. The PID comes from the shim's socket and is valid while the socket
+    /// has a listener (unix(7), "SO_PEERCRED").
     fn end_shim(&self, id: &str) {
         let end = || {
             let connection = shim_protocol::connect(&self.dir(id))?;
@@ -342,21 +363,25 @@ impl Runtime {
             sys::Process::find(shim)?.signal(libc::SIGKILL)
         };
         match end() {
-            Ok(()) => tracing::warn!(container.id = id, "its shim hangs, and was killed"),
-            Err(error) => tracing::warn!(container.id = id, %error, "its shim hangs"),
+            Ok(()) => tracing::warn!(container.id = id, "killed unresponsive shim"),
+            Err(error) => {
+                tracing::warn!(container.id = id, %error, "cannot kill unresponsive shim")
+            }
         }
     }
 
-    /// Whether there is anything of a run, in whatever state.
+    /// Returns whether the container exists, in any state.
     #[must_use]
     pub fn exists(&self, id: &str) -> bool {
         self.check_exists(id).is_ok()
     }
 
-    /// What the container does now.
+    /// Returns the container's current state.
     ///
     /// # Errors
-    /// There is no such container, or nobody can say for half a minute: it is not known to have ended then.
+    ///
+    /// Returns an error if the container does not exist or its state cannot be determined within 30
+    /// seconds. After a timeout, the container may still be running.
     pub fn state(&self, id: &str) -> Result<ContainerState, RuntimeError> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -390,8 +415,8 @@ impl Runtime {
         }
     }
 
-    /// What has become of one whose shim has not answered. None when the shim is there still: a connection
-    /// that was cut, or could not be made, says nothing of the container.
+    /// Determines the state of a container whose shim did not respond. Returns `None` if the shim
+    /// may still be alive: a failed connection alone does not mean that the container has exited.
     fn fate(&self, id: &str) -> Option<ContainerState> {
         let recorded = || {
             let record = fs::read_to_string(ExitStatus::path(&self.dir(id))).ok()?;
@@ -401,25 +426,27 @@ impl Runtime {
             return Some(state);
         }
         match shim_protocol::connect(&self.dir(id)).map_err(|error| error.kind()) {
-            // Nobody listens any more.
+            // The shim has exited.
             Err(io::ErrorKind::ConnectionRefused) => {}
-            // Nobody ever has.
+            // The shim never created its socket.
             Err(io::ErrorKind::NotFound) => return Some(ContainerState::Dead),
             _ => return None,
         }
-        // Mostly its processes went with the shim. But an exec that changes the label of AppArmor or SELinux, or
-        // is set-uid, makes the kernel forget to tell them; and whoever hears that it is dead starts another.
+        // The processes usually die with the shim. However, an execve that is setuid or changes the
+        // AppArmor or SELinux label clears the parent-death signal. Kill any survivors, because the
+        // caller will start a replacement.
         if let Err(error) = self.group(id).kill() {
-            tracing::warn!(container.id = id, %error, "can't kill what a lost shim has left");
+            tracing::warn!(container.id = id, %error, "cannot kill processes left behind by a dead shim");
         }
-        // The shim may have ended in order since the first look.
+        // The shim may have exited cleanly since the first check.
         recorded().or(Some(ContainerState::Dead))
     }
 
-    /// Waits until the container has ended; none when there is no record of how.
+    /// Waits for the container to exit. Returns `None` if no exit status was recorded.
     ///
     /// # Errors
-    /// There is no such container.
+    ///
+    /// Returns an error if the container does not exist.
     pub async fn wait(&self, id: &str) -> Result<Option<ExitStatus>, RuntimeError> {
         loop {
             if let Ok(record) = self.hear_of_end(id).await
@@ -444,7 +471,7 @@ impl Runtime {
             io::Write::write_all(&mut stream, &shim_protocol::frame(Request::Wait.byte(), &[]))?;
             stream.set_nonblocking(true).map(|()| stream)
         };
-        // A shim that hangs takes no connection.
+        // Connecting blocks if the shim is hung.
         let stream = tokio::task::spawn_blocking(ask).await??;
         let mut stream = tokio::net::UnixStream::from_std(stream)?;
         let mut head = [0; 5];
@@ -461,14 +488,15 @@ impl Runtime {
         Err(RuntimeError::Missing(id.to_owned()))
     }
 
-    /// Ends the container if it runs, and removes all that is left of it but its log. Fine when
-    /// there is nothing.
+    /// Kills the container if it is running and removes all its state except the log. Succeeds if
+    /// the container does not exist.
     ///
     /// # Errors
-    /// What can't be removed.
+    ///
+    /// Returns an error if the processes cannot be killed or the state cannot be removed.
     pub fn delete(&self, id: &str) -> Result<(), RuntimeError> {
         match self.check_exists(id) {
-            // Of one that a reboot or a crash took away, a cgroup may be left.
+            // A container lost in a reboot or crash may have left a cgroup behind.
             Err(RuntimeError::Missing(_)) if is_plain(id) => {
                 return self.group(id).delete();
             }
@@ -479,7 +507,7 @@ impl Runtime {
         self.remove_traces(id)
     }
 
-    /// The shim ends by itself once its init has. One that does not answer is dead, or killed.
+    /// Waits for the shim to exit after its init process. Kills the shim on timeout.
     fn wait_for_shim(&self, id: &str) {
         let ended = || {
             let mut stream = shim_protocol::connect(&self.dir(id))?;
@@ -487,7 +515,7 @@ impl Runtime {
             io::Write::write_all(&mut stream, &shim_protocol::frame(Request::Wait.byte(), &[]))?;
             shim_protocol::read_frame(&mut stream).map(drop)
         };
-        // Refused or cut off: it has ended, which is what is waited for.
+        // A refused or closed connection means that the shim has already exited.
         if ended().is_err_and(|error| is_late(&error)) {
             self.end_shim(id);
         }
@@ -500,7 +528,7 @@ impl Runtime {
         let removed = loop {
             match fs::remove_dir_all(&dir) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => break Ok(()),
-                // A shim that could not be waited for may just write how it has ended.
+                // The shim may still be writing its exit record.
                 Err(error)
                     if error.kind() == io::ErrorKind::DirectoryNotEmpty
                         && Instant::now() < until =>
@@ -513,10 +541,11 @@ impl Runtime {
         group.and(removed)
     }
 
-    /// The containers there are, in whatever state, and those of which only a cgroup is left.
+    /// Lists the IDs of all containers in any state, including those with only a leftover cgroup.
     ///
     /// # Errors
-    /// The run folder can't be read.
+    ///
+    /// Returns an error if the run directory cannot be read.
     pub fn list(&self) -> Result<Vec<String>, RuntimeError> {
         let dir = &self.shared.config.run_dir;
         let read = fs::read_dir(dir).map_err(RuntimeError::io("read", dir))?;
@@ -527,13 +556,13 @@ impl Runtime {
         Ok(names)
     }
 
-    /// Takes away what the runtime made for all containers, when none is left.
+    /// Removes the parent cgroup if no containers remain.
     pub fn close(&self) {
         self.shared.cgroups.remove_parent();
     }
 }
 
-/// Whether a SIGKILL waits for a process (proc_pid_status(5)).
+/// Returns whether the process has a pending SIGKILL (proc_pid_status(5)).
 fn is_killed(pid: i32) -> bool {
     let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
@@ -542,17 +571,17 @@ fn is_killed(pid: i32) -> bool {
     pending.is_some_and(|mask| mask & (1 << (libc::SIGKILL - 1)) != 0)
 }
 
-/// Whether there was no answer in time (socket(7), "SO_RCVTIMEO").
+/// Returns whether `error` is a socket timeout (socket(7), "SO_RCVTIMEO").
 fn is_late(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock
 }
 
-/// Says which control group a container's own is in, where that is not the agent's.
+/// Returns the path of the file that records a container's non-default parent cgroup.
 fn parent_file(dir: &Path) -> PathBuf {
     dir.join("cgroup-parent")
 }
 
-/// One name of a folder, and no way out of the one it is in.
+/// Returns whether `id` is a single path component that cannot escape its parent directory.
 fn is_plain(id: &str) -> bool {
     !id.is_empty() && !id.contains(['/', '\0']) && !id.starts_with('.')
 }

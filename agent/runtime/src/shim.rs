@@ -1,8 +1,8 @@
-//! The shim: one small process for each container. It forks the container's init and every exec,
-//! holds the pipes, writes the log, reaps, and records the exit. It has one thread and waits in
-//! `poll`; the agent may come and go.
+//! The shim, a small per-container process that keeps running across agent restarts.
 //!
-//! Everything that takes memory (the spec, a request's JSON) happens in the children it forks.
+//! It forks the container's init and each exec, owns the stdio pipes, writes the log, reaps
+//! children and records the exit status. It is single-threaded and driven by `poll`. Memory-heavy
+//! work, such as parsing the spec or JSON requests, happens in forked children.
 
 mod client;
 mod exec;
@@ -39,52 +39,53 @@ use stdio_relay::{Relay, Streams, Token};
 
 /// `argv[0]` of a shim.
 pub(crate) const NAME: &str = "shoal-shim";
-/// A link in the container's folder, to its root without what is mounted in it; good while it runs.
+/// Symlink in the container's directory to its rootfs without submounts. Valid only while the
+/// container runs.
 pub(crate) const BARE_ROOT: &str = "bare-root";
-/// For those who have the container's files mounted, and have been told to end.
+/// How long to wait for other users of the writable layer to release it after being asked to stop.
 const LAYER_PATIENCE: Duration = Duration::from_secs(10);
-/// Bytes of the container's folder that `ps` shows beside the name.
+/// Maximum length in bytes of the container directory shown in the process title.
 pub(crate) const MOST_TITLE: usize = 255;
 
-/// Runs the shim when this process is one, and then never returns.
+/// Runs the shim and never returns if `argv[0]` names it. Otherwise returns immediately.
 pub(crate) fn run_if_asked() {
     let mut args = std::env::args_os();
     if args.next().is_none_or(|path| std::path::Path::new(&path).file_name() != Some(NAME.as_ref()))
     {
         return;
     }
-    // Orphaned at once, so that its end is init's to reap and not the agent's.
+    // Daemonize so that init, not the agent, reaps the shim.
     match sys::fork() {
         Ok(Forked::Parent(_)) => sys::exit_now(0),
         Ok(Forked::Child) => {}
         Err(_) => sys::exit_now(1),
     }
-    // Whatever the agent or its libraries leave open is not for a process that outlives it.
+    // Close descriptors leaked by the agent or its libraries, since the shim outlives the agent.
     if sys::close_from(3).is_err() {
         sys::exit_now(1);
     }
-    // On standard input the agent waits for the word that the container is there. It is kept
-    // elsewhere, and 0 to 2 are taken at once: no descriptor of the shim's may come to be there.
+    // Stdin is the socket on which the agent awaits the setup result. Duplicate it and point
+    // descriptors 0 to 2 at /dev/null, so that no later descriptor gets one of those numbers.
     let inherited = sys::inherited(0);
     let Ok(mut agent) = inherited.try_clone().map(UnixStream::from) else { sys::exit_now(1) };
     let _ = inherited.into_raw_fd();
     redirect_to_null();
-    // Until a container's process has its last identity, with the exec of its command, nobody in the
-    // container may look into it: neither at its memory nor at what it has open (CVE-2016-9962).
+    // Stay non-dumpable so that container processes cannot access the memory or descriptors of a
+    // forked child before it calls `execve` (CVE-2016-9962).
     if sys::prctl(libc::PR_SET_DUMPABLE, 0).is_err() {
         sys::exit_now(1);
     }
-    // Signals to the agent's terminal are not for it.
+    // Detach from the agent's terminal and its signals.
     let _ = nix::unistd::setsid();
     sys::set_name(c"shoal-shim");
-    // It stands by from here on; the agent may end without ever needing it.
+    // Wait for settings. A spare shim may never be used before the agent exits.
     let Ok((_, message)) = shim_protocol::read_frame(&mut agent) else { sys::exit_now(0) };
     let Some(settings) = Settings::decode(&message) else { sys::exit_now(2) };
     let Ok(joined) = Joined::receive(&agent) else { sys::exit_now(2) };
     sys::set_command_line(&format!("{NAME} {}", settings.dir.display()));
     let failed = match Shim::create(&settings, joined) {
         Ok((shim, pid)) => {
-            // An agent that died meanwhile finds the container when it starts again.
+            // If the agent has died, it discovers the container when it restarts.
             let _ = shim_protocol::reply(&mut agent, shim_protocol::OK, &pid.to_le_bytes());
             drop(agent);
             shim.run();
@@ -99,30 +100,30 @@ pub(crate) fn run_if_asked() {
 struct Shim<'a> {
     settings: &'a Settings,
     init: Process,
-    /// Who is init from the start on, in the pid namespace of another container.
+    /// The process that replaces init at start when joining another container's PID namespace.
     successor: Option<Successor>,
     is_reaped: bool,
-    /// Words to init; gone once it has started.
+    /// Pipe for sending init the start command. `None` once it has been sent.
     words: Option<fs::File>,
-    /// Init's reports while it sets up.
+    /// Socket for init's messages during setup.
     report: UnixStream,
-    /// What it says of its exec.
+    /// Pipe on which init reports its exec status.
     outcome: OwnedFd,
     listener: UnixListener,
     signals: OwnedFd,
     relay: Relay,
     started: Option<SystemTime>,
-    /// Connections whose requests have not come whole yet.
+    /// Connections with incomplete requests.
     asking: Vec<Asking>,
     /// Connections that wait for the exit.
     waiting: Vec<UnixStream>,
-    /// Of its lease, once it has one.
+    /// The lease watchdog, once a lease has been set.
     keeper: Option<Keeper>,
     /// See [`Settings::open_kill`].
     kill: Option<fs::File>,
-    /// For exports, which find it at [`BARE_ROOT`].
+    /// The rootfs without submounts, which exports access through [`BARE_ROOT`].
     bare_root: Option<OwnedFd>,
-    /// Nobody else mounts what the container writes to.
+    /// Lock that prevents other mounts of the container's writable layer.
     _layer: Mounted,
 }
 
@@ -130,24 +131,29 @@ impl<'a> Shim<'a> {
     fn create(settings: &'a Settings, joined: Joined) -> Result<(Self, libc::pid_t), String> {
         let say = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
         let say_nix = |what: &'static str| move |error: nix::Error| format!("{what}: {error}");
-        sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).map_err(say("become a reaper"))?;
-        sys::leave_session_keyring().map_err(say("make a keyring for the container"))?;
+        sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).map_err(say("cannot become a subreaper"))?;
+        sys::leave_session_keyring()
+            .map_err(say("cannot create a session keyring for the container"))?;
         let signals = sys::signal_fd(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
-            .map_err(say("block signals"))?;
+            .map_err(say("cannot block signals"))?;
         let sink =
             Sink::open(&settings.log, settings.log_size, settings.log_files, &settings.journal)
-                .map_err(|error| format!("open the log {}: {error}", settings.log.display()))?;
+                .map_err(|error| {
+                    format!("cannot open the log {}: {error}", settings.log.display())
+                })?;
         let layer = upperdir_lock::claim(&settings.layer, LAYER_PATIENCE).map_err(|error| {
             match error.kind() {
                 io::ErrorKind::TimedOut => {
-                    "its files are being copied; start it again when that has ended".to_owned()
+                    "the container's files are being copied; start it again when the copy has \
+                     finished"
+                        .to_owned()
                 }
-                _ => format!("lock {}: {error}", settings.layer.display()),
+                _ => format!("cannot lock {}: {error}", settings.layer.display()),
             }
         })?;
         let listener = shim_protocol::listen(&settings.dir).map_err(say("listen"))?;
         let (words_in, words) = make_pipe()?;
-        let (report, report_out) = UnixStream::pair().map_err(say("make a socket"))?;
+        let (report, report_out) = UnixStream::pair().map_err(say("cannot create a socket"))?;
         let (outcome, outcome_out) = make_pipe()?;
         let Pipes { inner, outer } = Pipes::new(settings.streams)?;
         let cgroup = settings.open_cgroup()?;
@@ -161,18 +167,20 @@ impl<'a> Shim<'a> {
             None => None,
         };
         let successor = joined.pids.is_some().then(Successor::expect).transpose();
-        let successor = successor.map_err(say("expect the command"))?;
+        let successor = successor.map_err(say("cannot map shared memory for the command's PID"))?;
         let forked = sys::clone3(namespaces, cgroup.as_ref().map(AsFd::as_fd));
-        let init = match forked.map_err(say("new namespaces"))? {
+        let init = match forked.map_err(say("cannot create new namespaces"))? {
             Forked::Child => {
                 drop((words, report, outcome, outer, listener, cgroup, signals, sink, layer));
                 inner.take_over();
                 init::run(settings, words_in, (report_out, outcome_out), user, joined, successor)
             }
-            Forked::Parent(pid) => Process::find(pid).map_err(say("hold the container's init"))?,
+            Forked::Parent(pid) => {
+                Process::find(pid).map_err(say("cannot open a pidfd for the container's init"))?
+            }
         };
         drop((words_in, report_out, outcome_out, inner, user, joined));
-        let mut relay = Relay::new(outer, Some(sink)).map_err(say_nix("set up a pipe"))?;
+        let mut relay = Relay::new(outer, Some(sink)).map_err(say_nix("cannot set up a pipe"))?;
         relay.input_once = settings.streams.stdin_once;
         let mut shim = Self {
             settings,
@@ -205,7 +213,7 @@ impl<'a> Shim<'a> {
         }
     }
 
-    /// Waits until init has set itself up.
+    /// Handles init's setup messages until it is ready or fails.
     fn finish_create(&mut self) -> Result<(), String> {
         loop {
             match sys::receive_descriptor(&self.report) {
@@ -215,29 +223,30 @@ impl<'a> Shim<'a> {
                 Ok((Some(init::ROOT), Some(root))) => {
                     let held = format!("/proc/{}/fd/{}", std::process::id(), root.as_raw_fd());
                     symlink(held, self.settings.dir.join(BARE_ROOT))
-                        .map_err(|error| format!("keep the root: {error}"))?;
+                        .map_err(|error| format!("cannot create the rootfs symlink: {error}"))?;
                     self.bare_root = Some(root);
                 }
                 Ok((Some(mount_lock::LOCK), _)) => {
                     mount_lock::answer(&self.report, self.init.as_fd())
-                        .map_err(|error| format!("lock the mounts: {error}"))?;
+                        .map_err(|error| format!("cannot lock the mounts: {error}"))?;
                 }
                 Ok((Some(init::READY), _)) => return Ok(()),
                 Ok((Some(_), _)) => {
                     let mut message = String::new();
-                    // What can be read of the message is better than none.
+                    // A partial error message is better than none.
                     let _ = self.report.read_to_string(&mut message);
                     return Err(message);
                 }
                 Ok((None, _)) => {
-                    return Err(format!("init ended while it set up{}", self.why_it_ended()));
+                    return Err(format!("init exited during setup{}", self.why_it_ended()));
                 }
-                Err(error) => return Err(format!("hear from init: {error}")),
+                Err(error) => return Err(format!("cannot read from init: {error}")),
             }
         }
     }
 
-    /// Ends init, should it still be there, and says how it had ended before that.
+    /// Kills and reaps init, and returns a message suffix that names the terminating signal, if
+    /// any.
     fn why_it_ended(&mut self) -> String {
         match self.kill_init() {
             Some(End::Killed(signal)) => format!(" (killed by signal {signal})"),
@@ -252,23 +261,23 @@ impl<'a> Shim<'a> {
         }
     }
 
-    /// Holds who has taken init's place, if somebody has.
+    /// Switches to tracking init's successor, if one was forked.
     fn follow_init(&mut self) -> io::Result<()> {
         if let Some(pid) = self.successor.and_then(Successor::pid) {
             let successor = Process::child(pid)?;
-            // It ends as soon as there is another.
+            // The original init exits as soon as it has forked its successor.
             sys::wait(self.init.pid())?;
             (self.init, self.successor) = (successor, None);
         }
         Ok(())
     }
 
-    /// And reaps it, unless it is reaped already.
+    /// Kills and reaps init. Returns `None` if it was already reaped.
     fn kill_init(&mut self) -> Option<End> {
         if std::mem::replace(&mut self.is_reaped, true) {
             return None;
         }
-        // Gone already is as good: it keeps the status that it had.
+        // If init has already exited, its original status is preserved.
         let _ = self.init.signal(libc::SIGKILL);
         sys::wait(self.init.pid()).ok()
     }
@@ -300,7 +309,7 @@ impl<'a> Shim<'a> {
         wait_for(&mut fds, &tokens, patience)
     }
 
-    /// Reaps what has ended; returns how, when that was init.
+    /// Reaps terminated children. Returns init's status if it was among them.
     fn reap(&mut self) -> Option<End> {
         while let Ok(Some((pid, end))) = sys::reap() {
             if pid == self.init.pid() {
@@ -310,17 +319,18 @@ impl<'a> Shim<'a> {
         None
     }
 
-    /// Records the exit, tells who waits, and ends.
+    /// Records the exit status and notifies attached and waiting clients.
     fn finish(mut self, end: End) {
         drop((self.keeper.take(), self.bare_root.take()));
-        // In a pid namespace of its own the kernel has ended the others. The agent does it too, where one runs.
+        // In a private PID namespace, the kernel has already killed the remaining processes.
+        // Otherwise kill them here, since the agent may not be running to do so.
         if self.settings.namespaces & libc::CLONE_NEWPID as u64 == 0 {
             let _ = self.settings.kill_all(self.kill.as_ref());
         }
         let exit = exit_status(end, oom_kills(&self.settings.oom_file) > 0);
         let record = exit.encode();
-        // Read by agents that come later. Without space for it the exit code is lost to them, and
-        // the container counts as one whose shim died.
+        // Persist the status for a restarted agent. If the disk is full, the exit code is lost and
+        // the shim appears to have died.
         let _ = atomic::replace_unsynced(&ExitStatus::path(&self.settings.dir), record.as_bytes());
         self.relay.finish(&exit);
         for mut connection in self.waiting.drain(..) {
@@ -329,8 +339,8 @@ impl<'a> Shim<'a> {
     }
 }
 
-/// What of the poll set is ready. Interrupted or out of memory: nothing, and the next look is at
-/// once.
+/// Polls and returns the ready descriptors. Returns nothing on `EINTR` or `ENOMEM`, so that the
+/// caller polls again.
 fn wait_for(
     fds: &mut [PollFd<'_>],
     tokens: &[Token],
@@ -352,16 +362,16 @@ fn exit_status(end: End, oom_killed: bool) -> ExitStatus {
 }
 
 fn make_pipe() -> Result<(OwnedFd, OwnedFd), String> {
-    pipe2(OFlag::O_CLOEXEC).map_err(|error| format!("make a pipe: {error}"))
+    pipe2(OFlag::O_CLOEXEC).map_err(|error| format!("cannot create a pipe: {error}"))
 }
 
-/// A process's standard streams, both ends. A terminal is opened by the process itself.
+/// Both ends of a process's stdio pipes. Empty for a terminal, which the process opens itself.
 struct Pipes {
     inner: Inner,
     outer: Streams,
 }
 
-/// The process's own ends.
+/// The child's ends of the stdio pipes.
 struct Inner {
     input: Option<OwnedFd>,
     output: Option<(OwnedFd, OwnedFd)>,
@@ -394,9 +404,9 @@ impl Pipes {
 }
 
 impl Inner {
-    /// They become this process's standard streams; what is missing stays the shim's /dev/null.
+    /// Installs the pipes as this process's standard streams. Missing streams remain /dev/null.
     fn take_over(self) {
-        // Plain descriptors that are open: dup2 can't fail on them.
+        // `dup2` cannot fail on these open descriptors.
         if let Some(input) = &self.input {
             let _ = nix::unistd::dup2_stdin(input);
         }
@@ -407,7 +417,7 @@ impl Inner {
     }
 }
 
-/// `oom_kill N` in v1's memory.oom_control and v2's memory.events.
+/// Reads the `oom_kill` count from `memory.oom_control` (v1) or `memory.events` (v2).
 fn oom_kills(file: &Path) -> u64 {
     let text = fs::read_to_string(file).unwrap_or_default();
     let count = text.lines().find_map(|line| line.strip_prefix("oom_kill "));
@@ -422,7 +432,7 @@ fn redirect_to_null() {
     }
 }
 
-/// Nanoseconds since 1970.
+/// Converts a time to nanoseconds since the Unix epoch.
 fn nanos(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64)
 }

@@ -1,4 +1,5 @@
-//! Files at addresses that somebody else names, as Dockerfiles do: from anywhere but this machine and its link.
+//! Downloads untrusted URLs, such as those in Dockerfiles. Local and link-local addresses are
+//! blocked to prevent SSRF.
 
 use std::sync::Arc;
 
@@ -10,23 +11,25 @@ use super::config::Trust;
 use super::ssrf_guard::Reach;
 use shoal_files::truncate::excerpt;
 
-/// Asks for a file where `reach` lets it; its body is still to come.
+/// Sends a GET request if `reach` allows it, and returns the response with its body unread.
 ///
 /// # Errors
-/// In words: nothing may be asked there, nobody answers, or the answer is no file.
+///
+/// Returns a message if the address is blocked, the request fails or the status is not a success.
 pub(crate) async fn get(address: &str, reach: &Reach) -> Result<Response, String> {
-    let url = Url::parse(address).map_err(|error| format!("it is no address: {error}"))?;
+    let url = Url::parse(address).map_err(|error| format!("invalid URL: {error}"))?;
     let client = builder(&Trust::default()).map_err(|error| error.to_string())?;
     let client = client.read_timeout(SILENCE).dns_resolver(Arc::new(reach.clone())).build();
-    let response = follow(&client.expect("a client of fixed settings"), &url, reach).await?;
+    let response =
+        follow(&client.expect("the HTTP client configuration is valid"), &url, reach).await?;
     match response.status() {
         status if status.is_success() => Ok(response),
-        status => Err(format!("the server answers {status}")),
+        status => Err(format!("the server responded with {status}")),
     }
 }
 
-/// Each redirect is a request of its own. Those that the library follows take headers of the first along: its login, the
-/// proxy's, and its address as the `Referer`.
+/// Follows redirects manually. reqwest's own handling would leak the credentials, the proxy
+/// credentials and the original URL as `Referer`.
 async fn follow(client: &Client, url: &Url, reach: &Reach) -> Result<Response, String> {
     let (mut at, mut has_left) = (url.clone(), false);
     for _ in 0..=REDIRECTS {
@@ -37,21 +40,21 @@ async fn follow(client: &Client, url: &Url, reach: &Reach) -> Result<Response, S
         let location = response.headers().get(LOCATION).filter(|_| is_redirect(&response));
         let Some(location) = location else { return Ok(response) };
         let next = at.join(&String::from_utf8_lossy(location.as_bytes()));
-        let mut next = next.map_err(|_| "it points nowhere")?;
+        let mut next = next.map_err(|_| "invalid redirect location")?;
         if at.scheme() == "https" && next.scheme() != "https" {
-            return Err("it points to a place without TLS".to_owned());
+            return Err("refusing redirect to a URL without TLS".to_owned());
         }
         has_left |= next.origin() != url.origin();
         if !has_left && next.username().is_empty() {
-            // Only an address without a host takes none.
+            // These calls fail only for a URL without a host.
             let _ = (next.set_username(url.username()), next.set_password(url.password()));
         }
         at = next;
     }
-    Err("it points on and on".to_owned())
+    Err("too many redirects".to_owned())
 }
 
-/// The innermost reason says most.
+/// Returns the message of the error's root cause.
 pub(crate) fn reason(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(next) = cause.source() {
@@ -68,7 +71,8 @@ mod tests {
 
     use super::*;
 
-    /// Points to these places, one for each request; at an empty one it has the file. Returns the requests' heads.
+    /// Starts a server that redirects each request to the next of `places`, or returns 200 for an
+    /// empty location. Returns the request headers.
     fn serve<const N: usize>(at: TcpListener, places: [String; N]) -> JoinHandle<[String; N]> {
         let answer = move |place: String| {
             let (mut stream, _) = at.accept().unwrap();
@@ -83,7 +87,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_of_an_address_goes_to_the_servers_that_it_points_to() {
+    async fn redirects_do_not_leak_credentials_or_url() {
         let [named, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let [here, there] = [&named, &other].map(|one| one.local_addr().unwrap());
         let named = serve(named, [format!("http://{here}/1"), format!("//{there}/2"), "".into()]);

@@ -1,4 +1,4 @@
-//! Names and images: what is here, and what a name means. Pure: no I/O.
+//! The image index, which maps references to images. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -14,56 +14,58 @@ use crate::oci::reference::Reference;
 use crate::store::peer_client::KnownAs;
 
 const VERSION: u32 = 6;
-/// Repositories that a layer is looked for in before it is sent: each is a question to the registry.
+/// Maximum number of repositories to try for a cross-repository mount. Each costs a registry
+/// request.
 const MOUNTS: usize = 3;
 
-/// All that the store knows by name.
+/// All images in the store and the references to them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Index {
     version: u32,
-    /// By id.
+    /// The images by ID.
     pub(crate) images: BTreeMap<Digest, Record>,
-    /// Full references, by tag and by digest, and the images that they mean.
+    /// Image IDs by fully qualified tag or digest reference.
     names: BTreeMap<String, Digest>,
-    /// The manifest or index that a name was given with. Whoever brings the same image adds his documents to its record,
-    /// and those may list any other: so what is passed on under a name goes by this alone.
+    /// The manifest or index digest that each name was assigned with. Exports by name use only
+    /// this, because any pull or load of the same image can add indexes to its record that list
+    /// arbitrary images.
     tops: BTreeMap<String, Digest>,
-    /// When a registry was last asked what a name means.
+    /// When each name was last resolved at a registry.
     pulled: BTreeMap<String, SystemTime>,
-    /// How often it has changed.
+    /// A revision counter, incremented on every change.
     changes: u64,
 }
 
-/// What an index of any version has.
+/// The field that all index format versions share.
 #[derive(Deserialize)]
 struct Version {
     version: u32,
 }
 
-/// One image.
+/// The index entry of one image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// Of the platform.
+    /// The platform-specific manifest.
     pub(crate) manifest: Digest,
-    /// That one, and the indexes that it came by.
+    /// All manifests of the image and the indexes that led to them.
     pub(crate) documents: BTreeSet<Digest>,
     /// Diff ids, lowest first.
     pub(crate) layers: Vec<Digest>,
     pub(crate) size: u64,
-    /// Signatures that this node has checked: their blobs, by the names that other nodes ask for them by.
+    /// The blobs of verified signatures, keyed by the digest under which peers request them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) signatures: BTreeMap<Digest, Digest>,
-    /// As the image says it: builders that make the same bytes each time may say the year 1, which is Go's zero.
+    /// The creation time from the config. Reproducible builds may use year 1, Go's zero time.
     pub(crate) created: Option<Timestamp>,
     pub(crate) platform: Platform,
 }
 
-/// What a removal has done.
+/// The result of removing images.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Removed {
-    /// Names that are gone, in their short form.
+    /// The removed references, in short form.
     pub untagged: Vec<String>,
-    /// Ids of images that are gone.
+    /// The IDs of the deleted images.
     pub deleted: Vec<Digest>,
 }
 
@@ -83,39 +85,41 @@ impl Default for Index {
 impl Index {
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, String> {
         let damaged = |error: serde_json::Error| format!("it is damaged: {error}");
-        // First: of another version all else may look otherwise.
+        // Check the version first, because other versions may have a different schema.
         let Version { version } = serde_json::from_slice(bytes).map_err(damaged)?;
         if version != VERSION {
             return Err(format!(
-                "an agent of another version has written it (version {version}, want {VERSION}); start that one again"
+                "it was written by another version of the agent (format {version}, expected \
+                 {VERSION}); run that version instead"
             ));
         }
         let index: Self = serde_json::from_slice(bytes).map_err(damaged)?;
         match index.names.values().find(|id| !index.images.contains_key(id)) {
-            Some(id) => Err(format!("it is damaged: a name means image {id}, which is not in it")),
+            Some(id) => Err(format!("it is damaged: a name refers to missing image {id}")),
             None => Ok(index),
         }
     }
 
-    /// Counts a change.
+    /// Increments the revision.
     pub(crate) fn count(&mut self) {
         self.changes += 1;
     }
 
-    /// Whether it has changed since it was another one.
+    /// Returns whether this index has a later revision than `other`.
     pub(crate) fn is_after(&self, other: &Self) -> bool {
         self.changes > other.changes
     }
 
-    /// Adds an image, or what is new about one that is here, under names that it takes over. `top`: the document
-    /// that they stand for.
+    /// Adds an image or merges it into its existing record, and points `names` at it. `top` is the
+    /// manifest or index that the names resolve to.
     pub(crate) fn insert(&mut self, id: Digest, record: Record, names: &[Reference], top: &Digest) {
         let known = self.images.entry(id.clone()).or_insert_with(|| record.clone());
         known.documents.extend(record.documents);
         let is_native = |image: &Record| Platform::host().rank(&image.platform).is_some();
         let is_foreign = !is_native(known);
         for name in names {
-            // The digest of an index stays that of the image for this node, which services are pinned to.
+            // Keep an index digest pointing at the native platform's image, because services are
+            // pinned to it.
             let holder = self.names.get(&name.to_string()).filter(|_| name.digest().is_some());
             if !(is_foreign && holder.is_some_and(|holder| is_native(&self.images[holder]))) {
                 self.name(name, id.clone(), Some(top.clone()));
@@ -123,21 +127,21 @@ impl Index {
         }
     }
 
-    /// Remembers a signature of an image, if that is here; see [`Record::signatures`].
+    /// Records a verified signature if the image exists. See [`Record::signatures`].
     pub(crate) fn sign(&mut self, id: &Digest, name: Digest, blob: Digest) {
         if let Some(image) = self.images.get_mut(id) {
             image.signatures.insert(name, blob);
         }
     }
 
-    /// The blob of a signature that other nodes call so.
+    /// Returns the signature blob that peers request as `name`.
     pub(crate) fn signature(&self, name: &Digest) -> Option<&Digest> {
         self.images.values().find_map(|image| image.signatures.get(name))
     }
 
-    /// Gives an image that is here a name, which another one may have had.
+    /// Points `name` at an image, moving it from another image if necessary.
     pub(crate) fn name(&mut self, name: &Reference, id: Digest, top: Option<Digest>) {
-        // What a registry said of it was of another image.
+        // The recorded pull time applied to the previous image.
         self.pulled.remove(&name.to_string());
         self.set_name(name, id, top);
     }
@@ -151,15 +155,16 @@ impl Index {
         self.names.insert(name, id);
     }
 
-    /// The manifest or index that a name stands for; none where it was given to an image by its id.
+    /// Returns the manifest or index that `name` resolves to, or `None` if the image was tagged by
+    /// ID.
     pub(crate) fn top(&self, name: &Reference) -> Option<Digest> {
         let image = self.images.get(&self.by_reference(name)?)?;
         let top = name.digest().or_else(|| self.tops.get(&name.to_string()));
         top.filter(|top| image.documents.contains(top)).cloned()
     }
 
-    /// The images that a name stands for when they are taken away, with the tags that they then have:
-    /// without a tag or digest, it is a repository's, as with `docker save`.
+    /// Returns the images and tags to export for `name`. As with `docker save`, a bare repository
+    /// name selects all of its tags.
     pub(crate) fn named(&self, name: &str) -> Result<Vec<(Digest, Option<Reference>)>, ImageError> {
         let reference = name.parse::<Reference>().ok();
         let has_version = name.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
@@ -180,13 +185,14 @@ impl Index {
         Ok(vec![(id, tag)])
     }
 
-    /// Whether a registry has said what each name of an image means, so that it can be had again.
+    /// Returns whether every name of the image came from a registry, so that it can be pulled
+    /// again.
     pub(crate) fn is_at_registry(&self, id: &Digest) -> bool {
         let mut own = self.names.iter().filter(|(_, image)| *image == id).peekable();
         own.peek().is_some() && own.all(|(name, _)| self.pulled.contains_key(name))
     }
 
-    /// Forgets an image and all of its names.
+    /// Removes an image and all of its names.
     pub(crate) fn take(&mut self, id: &Digest) -> Removed {
         let (tags, digests) = self.names_of(id);
         self.names.retain(|_, image| image != id);
@@ -195,7 +201,7 @@ impl Index {
         Removed { untagged: [tags, digests].concat(), deleted: vec![id.clone()] }
     }
 
-    /// Names by which a registry knows an image since then.
+    /// Adds names that a registry is known to resolve to the image as of `at`.
     pub(crate) fn add_names(
         &mut self,
         id: &Digest,
@@ -209,8 +215,7 @@ impl Index {
         }
     }
 
-    /// Takes note of what an image's manifest is by now, and of the index that it is in. It can be had by the older ones
-    /// as well.
+    /// Records a new manifest and optional index for an image. Its previous digests stay valid.
     pub(crate) fn renew(&mut self, id: &Digest, manifest: &Digest, list: Option<&Digest>) {
         if let Some(image) = self.images.get_mut(id) {
             image.manifest = manifest.clone();
@@ -218,7 +223,7 @@ impl Index {
         }
     }
 
-    /// Other repositories of a name's registry that have an image with the layer, as far as is known here.
+    /// Returns other repositories on the registry of `name` that are known to contain `layer`.
     pub(crate) fn repositories_with(&self, layer: &Digest, name: &Reference) -> Vec<String> {
         let is_of = |id: &Digest| self.images[id].layers.contains(layer);
         let known = self.names.iter().filter(|(text, id)| text.contains('@') && is_of(id));
@@ -229,23 +234,22 @@ impl Index {
         others.into_iter().take(MOUNTS).collect()
     }
 
-    /// Gives an image that came by its digest the tag that somebody has found it under. What was made here
-    /// and is called so stays what it is.
+    /// Tags an image that was pulled by digest, unless a locally built image has that tag.
     pub(crate) fn adopt(&mut self, tag: &Reference, id: Digest, top: Digest) {
         let name = tag.to_string();
         if !self.names.contains_key(&name) || self.pulled.contains_key(&name) {
-            // Nobody has asked a registry for the tag itself.
+            // The epoch marks a tag that this node has never resolved at a registry.
             self.pulled.entry(name).or_insert(SystemTime::UNIX_EPOCH);
             self.set_name(tag, id, Some(top));
         }
     }
 
-    /// The digest that a registry knows the image of a tag by.
+    /// Returns the last known registry digest of `tag`.
     pub(crate) fn digest_at_registry(&self, tag: &Reference) -> Option<Digest> {
         self.top(tag).filter(|top| self.names.contains_key(&tag.at(top.clone()).to_string()))
     }
 
-    /// Forgets images whose content is not there.
+    /// Removes the images for which `keep` returns false, along with their names.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&Digest, &Record) -> bool) {
         self.images.retain(|id, record| keep(id, record));
         let images = &self.images;
@@ -262,13 +266,13 @@ impl Index {
         self.pulled.insert(name.to_string(), at);
     }
 
-    /// When a registry was last asked what the name means, if that is here.
+    /// Returns when `name` was last resolved at a registry.
     pub(crate) fn pulled(&self, name: &Reference) -> Option<SystemTime> {
         let name = name.to_string();
         self.pulled.get(&name).filter(|_| self.names.contains_key(&name)).copied()
     }
 
-    /// The image that a name, a digest, an id or the start of an id means.
+    /// Looks up an image by name, digest, ID or ID prefix.
     pub(crate) fn find(&self, name: &str) -> Result<Option<Digest>, ImageError> {
         if let Ok(digest) = name.parse::<Digest>() {
             let by_manifest =
@@ -279,7 +283,7 @@ impl Index {
             });
         }
         let prefix = name.strip_prefix("sha256:").unwrap_or(name);
-        // An id as people are shown it means that image, whatever tags an archive has brought.
+        // A short ID takes precedence, so that a tag from an archive cannot impersonate it.
         let is_shown = |id: &Digest| prefix.starts_with(id.short()) && id.hex().starts_with(prefix);
         let reference = name.parse::<Reference>();
         if let Some(id) = reference.as_ref().ok().and_then(|reference| self.by_reference(reference))
@@ -302,7 +306,8 @@ impl Index {
         reference.map(|_| None).map_err(ImageError::from)
     }
 
-    /// The same for strangers, who get no image that they can't name whole.
+    /// Looks up an image by full name, digest or ID. Prefixes are rejected so that untrusted input
+    /// cannot enumerate images.
     pub(crate) fn find_whole(&self, name: &str) -> Option<Digest> {
         let by_id =
             || format!("sha256:{name}").parse().ok().filter(|id| self.images.contains_key(id));
@@ -312,7 +317,7 @@ impl Index {
         }
     }
 
-    /// With a digest, the image that has it, known under that repository; else what the tag means.
+    /// Resolves a reference by its digest within its repository, or else by its tag.
     pub(crate) fn by_reference(&self, reference: &Reference) -> Option<Digest> {
         let Some(digest) = reference.digest() else {
             return self.names.get(&reference.to_string()).cloned();
@@ -326,7 +331,7 @@ impl Index {
         })
     }
 
-    /// What others know an image by.
+    /// Returns the digests and tags that identify an image across the cluster.
     pub(crate) fn known_as(&self, id: &Digest) -> KnownAs {
         let tags = self.names.iter().filter(|(name, image)| *image == id && !name.contains('@'));
         KnownAs {
@@ -335,7 +340,7 @@ impl Index {
         }
     }
 
-    /// Whether an image has a tag, or is another platform's in the index that a tag stands for.
+    /// Returns whether an image is tagged, directly or as one platform of a tagged index.
     pub(crate) fn is_tagged(&self, id: &Digest) -> bool {
         let is_listed = |name: &String| {
             let top = self.tops.get(name);
@@ -345,7 +350,7 @@ impl Index {
         tags.any(|(name, image)| image == id || is_listed(name))
     }
 
-    /// An image's names: tags, then digests.
+    /// Returns an image's tags and its digest references.
     pub(crate) fn names_of(&self, id: &Digest) -> (Vec<String>, Vec<String>) {
         let own = self.names.iter().filter(|(_, image)| *image == id);
         own.map(|(name, _)| familiar(name)).partition(|name| !name.contains('@'))
@@ -369,8 +374,9 @@ impl Index {
         all
     }
 
-    /// Removes a name, and the image with its last one, by Docker's rules: an id takes the image
-    /// with all names of one repository; more of them need force. One that has `users` loses its last name by force alone, and stays.
+    /// Removes a name by Docker's rules, deleting the image with its last name. Removal by ID
+    /// requires `force` if the image has names in several repositories. An image with `users` loses
+    /// its last name only with `force`, and is not deleted.
     pub(crate) fn remove(
         &mut self,
         name: &str,
@@ -388,7 +394,7 @@ impl Index {
             self.by_reference(asked).as_ref() == Some(&id) && name.parse::<Digest>().is_err()
         });
         let going: Vec<String> = match &asked {
-            // A tag takes the repository's digests along when it is the last of its tags.
+            // Removing the last tag in a repository also removes the digest references in it.
             Some(asked) => {
                 let (tag, name) = (asked.to_string(), asked.name());
                 let last = !own.iter().any(|other| {
@@ -427,7 +433,7 @@ impl Index {
     }
 }
 
-/// Registry and repository of a full name.
+/// Returns the registry and repository of a fully qualified reference.
 fn repository(name: &str) -> &str {
     let name = name.split('@').next().unwrap_or(name);
     let slash = name.rfind('/').map_or(0, |at| at + 1);

@@ -1,6 +1,6 @@
-//! Programs of the host's that finish a container's root: `createContainer` hooks (runtime-spec,
-//! config.md, "POSIX-platform Hooks"). They run in the container's namespaces, before the root is
-//! switched, and read the container's state from standard input.
+//! Runs `createContainer` hooks (runtime-spec, config.md, "POSIX-platform Hooks"). These host
+//! programs run in the container's namespaces before pivot_root and read the container state from
+//! standard input.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -15,9 +15,9 @@ use oci_spec::runtime::{Hook, Spec};
 
 use crate::sys;
 
-/// For a hook that names no time of its own.
+/// Timeout for a hook that does not specify one.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Of what a hook that fails has written.
+/// Maximum bytes of a failed hook's stderr to report.
 const MOST_WORDS: u64 = 1024;
 
 fn hooks(spec: &Spec) -> &[Hook] {
@@ -25,7 +25,7 @@ fn hooks(spec: &Spec) -> &[Hook] {
     hooks.map_or(&[], Vec::as_slice)
 }
 
-/// Hooks expect a bundle: a folder with the spec as config.json, and the root.
+/// Writes `config.json` so that `dir` is the OCI bundle that hooks expect.
 pub(crate) fn write_bundle(dir: &Path, spec: &Spec) -> Result<(), String> {
     if hooks(spec).is_empty() {
         return Ok(());
@@ -37,13 +37,13 @@ pub(crate) fn write_bundle(dir: &Path, spec: &Spec) -> Result<(), String> {
         .map_err(|error| format!("write {}: {error}", path.display()))
 }
 
-/// Runs them one after the other; the first that fails ends it.
+/// Runs the hooks in order and stops at the first failure.
 pub(super) fn run(dir: &Path, spec: &Spec) -> Result<(), String> {
     let hooks = hooks(spec);
     if hooks.is_empty() {
         return Ok(());
     }
-    // As the host sees it: /proc is still the host's.
+    // /proc is still the host's procfs, so this is the host PID.
     let pid = fs::read_link("/proc/self").ok().and_then(|link| link.to_str()?.parse::<i32>().ok());
     let id = dir.file_name().unwrap_or_default().to_string_lossy();
     let annotations = spec.annotations().clone().unwrap_or_default();
@@ -75,7 +75,7 @@ fn run_one(hook: &Hook, state: &str) -> Result<(), String> {
         .spawn()
         .map_err(say)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // One that does not want to know closes it.
+        // A hook may close its stdin without reading it.
         let _ = stdin.write_all(state.as_bytes());
     }
     let patience = hook.timeout().and_then(|seconds| u64::try_from(seconds).ok());
@@ -85,19 +85,19 @@ fn run_one(hook: &Hook, state: &str) -> Result<(), String> {
     let timeout = PollTimeout::try_from(patience).unwrap_or(PollTimeout::MAX);
     let in_time = poll(&mut ended, timeout).map_err(|error| say(error.into()))? > 0;
     if !in_time {
-        // It may end just now.
+        // The hook may have just exited.
         let _ = child.kill();
     }
     let status = child.wait().map_err(say)?;
     if !in_time {
-        return Err("it took too long".to_owned());
+        return Err("timed out".to_owned());
     }
     if status.success() {
         return Ok(());
     }
     let mut words = String::new();
     if let Some(stderr) = child.stderr.take() {
-        // What can be read of them is better than none.
+        // Use whatever output could be read.
         let _ = stderr.take(MOST_WORDS).read_to_string(&mut words);
     }
     Err(format!("{status}: {}", words.trim()))

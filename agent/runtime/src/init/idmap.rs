@@ -1,5 +1,5 @@
-//! Whose the files of a container in a user namespace are: on disk they have the owners that they
-//! would have without one, so the same image, volume and writable layer serve both.
+//! ID-mapped mounts for user-namespaced containers. Files keep their unshifted owners on disk, so
+//! the same images, volumes and writable layers work with and without a user namespace.
 
 use std::fs;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -11,7 +11,8 @@ use super::mounts::common_folder;
 use crate::init_config::{IdRange, Rootfs};
 use crate::sys;
 
-/// The same layers, seen with mapped owners: mounts below the folder, in this mount namespace alone.
+/// Creates ID-mapped mounts of the rootfs layers under `at` in the current mount namespace, and
+/// returns their new paths.
 pub(super) fn map_layers(
     rootfs: &Rootfs,
     at: &Path,
@@ -29,7 +30,7 @@ pub(super) fn map_layers(
     })
 }
 
-/// The same of layers that are only read.
+/// Creates an ID-mapped mount of read-only layers at `at` and returns their new paths.
 pub(super) fn map_lower(
     layers: &[PathBuf],
     at: &Path,
@@ -57,22 +58,22 @@ fn map(folder: &Path, at: &Path, user: BorrowedFd<'_>) -> Result<(), String> {
     mapped().map_err(|error| {
         let why = match error.raw_os_error() {
             Some(libc::EINVAL | libc::ENOSYS) => {
-                "; user namespaces need Linux 5.19 and a file system with mapped owners"
+                "; user namespaces need Linux 5.19 and a filesystem that supports ID-mapped mounts"
             }
             _ => "",
         };
-        format!("map the owners of {}: {error}{why}", folder.display())
+        format!("create an ID-mapped mount of {}: {error}{why}", folder.display())
     })
 }
 
-/// From here on this process makes files as the container's root, with all rights that it has
-/// (which the kernel takes along with the user; capabilities(7), "Effect of user ID changes").
+/// Switches the filesystem UID and GID to the container's root, and restores the capabilities that
+/// this clears (capabilities(7), "Effect of user ID changes").
 pub(super) fn make_as(ids: IdRange) -> Result<(), String> {
-    setgroups(&[]).map_err(|error| format!("leave the host's groups: {error}"))?;
+    setgroups(&[]).map_err(|error| format!("drop supplementary groups: {error}"))?;
     setfsgid(Gid::from_raw(ids.gid));
     setfsuid(Uid::from_raw(ids.uid));
     let permitted =
         sys::permitted_capabilities().map_err(|error| format!("read capabilities: {error}"))?;
     sys::set_capabilities(permitted, permitted, 0)
-        .map_err(|error| format!("keep the right to make files: {error}"))
+        .map_err(|error| format!("restore capabilities after setfsuid: {error}"))
 }

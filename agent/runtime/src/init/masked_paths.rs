@@ -1,5 +1,5 @@
-//! What is hidden and write-protected in a container's mounts. Each path is opened from the descriptor of the mount that
-//! it is in: that it is missing there is the kernel's word, whatever has become of the mount's place.
+//! Applies masked and read-only paths. Each path is opened from the descriptor of its containing
+//! mount, so a moved mount point cannot make it appear to be missing.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -14,7 +14,8 @@ use crate::init_config::Plan;
 use crate::rootfs::root_dir::{NULL, Root};
 use crate::sys::{attach_mount, clone_opened, restrict_mount};
 
-/// Hides and write-protects what the spec says, after everything that must still write has.
+/// Applies the spec's masked paths, read-only paths and read-only root. Must run after all setup
+/// that writes.
 pub(super) fn protect(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(), String> {
     let Some(linux) = plan.spec.linux() else { return Ok(()) };
     let find = |path: &String| find(root, nesting, Path::new(path));
@@ -24,13 +25,13 @@ pub(super) fn protect(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(),
             .map_err(|error| format!("make {path} read-only: {error}"))?;
     }
     if let Some(paths) = linux.masked_paths().as_ref().filter(|paths| !paths.is_empty()) {
-        // Of the container's own, and certainly this device: the image or a volume may have put
-        // anything at its place (CVE-2025-31133).
+        // Verify that this is the real null device, because the image or a volume could replace it
+        // (CVE-2025-31133).
         let null = root.find_device("/dev/null", NULL).map_err(|error| error.to_string())?;
         for path in paths {
             find(path)
                 .and_then(|target| target.map_or(Ok(()), |target| cover(&target, &null)))
-                .map_err(|error| format!("hide {path}: {error}"))?;
+                .map_err(|error| format!("mask {path}: {error}"))?;
         }
     }
     if plan.spec.root().as_ref().is_some_and(|root| root.readonly().unwrap_or(false)) {
@@ -40,7 +41,8 @@ pub(super) fn protect(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(),
     Ok(())
 }
 
-/// What is at a place; none when this kernel has no such file. That is only certain of what no link leads to.
+/// Opens a path, or returns `None` if this kernel has no such file. Symlinks are rejected so that
+/// they cannot fake its absence.
 fn find(root: &Root, nesting: &Nesting, place: &Path) -> io::Result<Option<OwnedFd>> {
     let (outer, rest) = nesting.within(root, place)?;
     match outer.open_plain(&rest, OFlags::PATH) {
@@ -55,9 +57,11 @@ fn read_only(target: &OwnedFd) -> io::Result<()> {
     restrict_mount(tree.as_fd(), MsFlags::MS_RDONLY, true)
 }
 
-/// Hides what a mount that is not there now would hide of a volume or a folder of the host's.
+/// Masks the part of a volume or bind mount that another mount would cover if the container were
+/// running.
 pub(crate) fn hide(root: &Root, nesting: &Nesting, path: &Path) -> io::Result<()> {
-    // In a run that is in a file system of the container's own, whatever links the image has there.
+    // At runtime this path is on one of the container's kernel filesystems, regardless of symlinks
+    // in the image.
     if is_kernels(path) && !nesting.is_mounted(path) {
         return Ok(());
     }
@@ -85,6 +89,7 @@ fn cover(target: &OwnedFd, null: &OwnedFd) -> io::Result<()> {
     }
     let tree = clone_opened(null.as_fd(), false)?;
     attach_mount(tree.as_fd(), target.as_fd())?;
-    // Else who owns the container could change the device's rights by this name.
+    // Make it read-only so that the container cannot change the device's permissions through this
+    // path.
     restrict_mount(tree.as_fd(), MsFlags::MS_RDONLY, false)
 }

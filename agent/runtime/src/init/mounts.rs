@@ -1,13 +1,12 @@
-//! A container's view of the file system: its root, and the mounts of its spec.
+//! Sets up a container's rootfs and mounts.
 //!
-//! All is done before the root is switched, with no process of the container's about, and on
-//! descriptors: each place is opened below the new root ([`Root`]) and mounted over as what it is.
-//! Below /proc, /sys and /dev no link is followed at all, so that what is hidden there is hidden
-//! where the container looks for it.
+//! All mounting happens before pivot_root and before any container process runs. Each mount point
+//! is opened beneath the new [`Root`] and mounted by descriptor. Symlinks are never followed under
+//! /proc, /sys and /dev, so that masks apply at the paths the container uses.
 //!
-//! The root's own folders may be moved meanwhile, with what is mounted on them: another container can have kept the
-//! mount of an earlier run, by a descriptor that it was sent. So every mount is held, and what is in it is opened from
-//! there ([`Nesting`]), never from the root.
+//! Rootfs directories can still be moved concurrently, along with their mounts, by a container that
+//! holds a descriptor from an earlier run. Each mount is therefore kept open, and paths inside it
+//! are opened relative to it ([`Nesting`]).
 
 use std::ffi::OsStr;
 use std::io;
@@ -35,12 +34,12 @@ use crate::rootfs::root_dir::{Root, is_procfs};
 use crate::spec::is_shared_memory;
 use crate::sys::{attach_mount, clone_mount, clone_opened, map_owners, restrict_mount};
 
-/// Where /etc/mtab leads.
+/// The target of the /etc/mtab symlink.
 pub(crate) const MOUNTS: &str = "/proc/mounts";
 const NONE: Option<&str> = None;
 const NO_MODE: Mode = Mode::empty();
-/// Files of /proc that others may be shown at the place of: what tells of the host's size (lxcfs).
-/// Whatever else is mounted in there would take writes that are for the kernel (CVE-2019-16884).
+/// The files in /proc that may be mounted over, as lxcfs does. Any other mount there could
+/// intercept writes meant for the kernel (CVE-2019-16884).
 const REPLACEABLE: [&str; 8] = [
     "/proc/cpuinfo",
     "/proc/diskstats",
@@ -52,7 +51,7 @@ const REPLACEABLE: [&str; 8] = [
     "/proc/uptime",
 ];
 
-/// Mounts everything below the container's folder; returns the root that it is to have, and its mounts.
+/// Mounts the rootfs and all mounts under `dir`. Returns the new root and its mount tracker.
 pub(super) fn set_up(
     dir: &Path,
     plan: &Plan,
@@ -67,7 +66,8 @@ pub(super) fn set_up(
         }
     };
     let entries = || plan.spec.mounts().iter().flatten();
-    // Copied while they still hear of the host's mounts, which `rslave` and `rshared` ask for.
+    // Clone the sources before making mounts private, because `rslave` and `rshared` need host
+    // propagation.
     let trees = entries().map(|entry| {
         let options = Options::of(entry);
         let copy = || {
@@ -97,7 +97,7 @@ pub(super) fn set_up(
         }
     }
     let root = mount_root(&at, &plan.rootfs, &dir.join("layers"), plan.ids.zip(user))?;
-    make_marks(&root).map_err(|error| format!("make /.dockerenv and /etc/mtab: {error}"))?;
+    make_marks(&root).map_err(|error| format!("create /.dockerenv and /etc/mtab: {error}"))?;
     let mut nesting = Nesting::of(entries().map(|entry| entry.destination().clone()));
     for (entry, tree) in entries().zip(trees) {
         let mounted = match tree {
@@ -109,23 +109,24 @@ pub(super) fn set_up(
     if nesting.has_shared {
         check_later_places(&root, &nesting, plan)?;
     }
-    make_devices(&root, &nesting).map_err(|error| format!("make /dev: {error}"))?;
+    make_devices(&root, &nesting).map_err(|error| format!("populate /dev: {error}"))?;
     let linux = plan.spec.linux().as_ref();
     for device in linux.and_then(|linux| linux.devices().as_ref()).into_iter().flatten() {
         make_device(&root, &nesting, device, plan.ids)
-            .map_err(|error| format!("make device {}: {error}", device.path().display()))?;
+            .map_err(|error| format!("create device {}: {error}", device.path().display()))?;
     }
     hooks::run(dir, &plan.spec)?;
     Ok((root, nesting))
 }
 
-/// What is hidden or write-protected, and the console, is mounted later; an image's link may have put a shared mount there.
+/// Checks that masked paths, read-only paths and the console are not on a shared mount. A symlink
+/// in the image may have put one there.
 fn check_later_places(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(), String> {
     let linux = plan.spec.linux().iter();
     let paths = linux.flat_map(|linux| linux.masked_paths().iter().chain(linux.readonly_paths()));
     let console = plan.terminal.then_some("/dev/console");
     for path in paths.flatten().map(String::as_str).chain(console) {
-        // It may be made meanwhile.
+        // Check the nearest existing ancestor, because the path may be created later.
         let checked = nesting.within(root, Path::new(path)).and_then(|(outer, rest)| {
             let mut nearest = rest.ancestors().flat_map(|way| outer.open_plain(way, OFlags::PATH));
             nearest.next().map_or(Ok(()), |place| propagation::check_place(place.as_fd()))
@@ -135,8 +136,8 @@ fn check_later_places(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(),
     Ok(())
 }
 
-/// Mounts a container's layers. For one with `users` of its own they are first shown with mapped owners below `mapped`,
-/// and all that this process makes from then on is the container's root's.
+/// Mounts a container's rootfs. With a user namespace, the layers are first ID-mapped under
+/// `mapped`, and this process then creates files as the container's root user.
 pub(crate) fn mount_root(
     at: &Path,
     rootfs: &Rootfs,
@@ -157,8 +158,9 @@ pub(crate) fn mount_root(
 
 pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), String> {
     let Rootfs::Overlay { lower, upper, work, is_volatile } = rootfs;
-    // Whatever the kernel's defaults are: all that has changed is in the upper folder, so that it can be
-    // told, copied and made a layer of. With an index, any login that keeps an ended container's mounts would keep it from starting.
+    // Override the kernel defaults so that the upper directory holds all changes, as diff and
+    // commit require. With `index=on`, a local user holding a stopped container's mount could
+    // prevent its restart.
     let mut writable = ",redirect_dir=off,metacopy=off,index=off".to_owned();
     writable += &format!(",upperdir={},workdir={}", upper.display(), work.display());
     if *is_volatile {
@@ -167,8 +169,8 @@ pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), String> 
     mount_layers(root, lower, &writable)
 }
 
-/// Layers, the topmost first, read-only unless further options say where changes go. Overlay options are one page at
-/// most, so layers are named from their common folder.
+/// Mounts an overlay of `lower`, topmost first. It is read-only unless `further` adds an upper
+/// directory. Options are limited to one page, so layer paths are relative to their common parent.
 pub(crate) fn mount_layers(root: &Path, lower: &[PathBuf], further: &str) -> Result<(), String> {
     let common = common_folder(lower);
     let names = lower.iter().map(|layer| layer.strip_prefix(&common).unwrap_or(layer));
@@ -191,12 +193,12 @@ pub(super) fn common_folder(paths: &[PathBuf]) -> PathBuf {
     first.ancestors().find(shared).unwrap_or(Path::new("/")).to_owned()
 }
 
-/// A target by descriptor, as a path that `mount` takes.
+/// Returns a /proc path for `fd` that can be passed to `mount`.
 pub(super) fn by_fd(fd: &impl AsRawFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()))
 }
 
-/// A copy of what is to be seen in the container.
+/// Returns a detached clone of a bind mount's source.
 fn clone_source(entry: &Mount) -> io::Result<OwnedFd> {
     let source = entry.source().as_deref().ok_or(io::ErrorKind::InvalidInput)?;
     let options = Options::of(entry);
@@ -209,7 +211,8 @@ fn clone_source(entry: &Mount) -> io::Result<OwnedFd> {
     clone_opened(opened.as_fd(), is_recursive)
 }
 
-/// Others may have what it is a part of, and put a link to the host there.
+/// Opens the subpath `part` beneath `source`. Another container could have placed a symlink to the
+/// host in it.
 pub(super) fn open_part(source: &Path, part: &Path, options: &Options) -> io::Result<OwnedFd> {
     let resolve = ResolveFlags::BENEATH | options.refused_links;
     let opened = match options.is_plain {
@@ -218,14 +221,15 @@ pub(super) fn open_part(source: &Path, part: &Path, options: &Options) -> io::Re
     };
     opened.map_err(|error| match error.raw_os_error() {
         Some(libc::ELOOP) if options.refused_links == ResolveFlags::NO_SYMLINKS => {
-            io::Error::other(format!("a link has come on the way to {}", part.display()))
+            io::Error::other(format!("subpath {} now contains a symlink", part.display()))
         }
         Some(libc::EXDEV | libc::ELOOP) => {
-            io::Error::other(format!("{} leads out of it", part.display()))
+            io::Error::other(format!("subpath {} leads out of the mount source", part.display()))
         }
-        Some(libc::ENOENT | libc::ENOTDIR) => {
-            io::Error::other(format!("there is no {} in it", part.display()))
-        }
+        Some(libc::ENOENT | libc::ENOTDIR) => io::Error::other(format!(
+            "subpath {} does not exist in the mount source",
+            part.display()
+        )),
         _ => error,
     })
 }
@@ -234,8 +238,8 @@ pub(super) fn is_folder(opened: &OwnedFd) -> io::Result<bool> {
     Ok(fstat(opened)?.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits())
 }
 
-/// Shows a file or folder of the host's below the root of a container that does not run. A tmpfs has nothing then but the
-/// places of further mounts: it is returned, to be made read-only after those.
+/// Attaches a mount to a stopped container's rootfs. A tmpfs holds only mount points for later
+/// mounts, and is returned so that the caller can make it read-only afterwards.
 pub(crate) fn bind(
     root: &Root,
     nesting: &mut Nesting,
@@ -270,13 +274,13 @@ fn attach(
     }
     attach_mount(tree.as_fd(), target.as_fd())?;
     if is_folder {
-        // What may be mapped is a volume, and no folder of the host's.
+        // ID-mapped mounts are volumes, which have no host submounts.
         let has_mounts = options.flags.contains(MsFlags::MS_REC) && !options.map_owners;
         nesting.add(entry.destination(), place, tree, has_mounts)?;
     }
     let propagation = options.propagation.unwrap_or(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
     mount(NONE, &by_fd(tree), NONE, propagation, NONE)?;
-    // Without MS_REC those below it stay as they are on the host.
+    // Without MS_REC, submounts keep their propagation from the host.
     let is_apart =
         propagation.contains(MsFlags::MS_REC) && !propagation.contains(MsFlags::MS_SHARED);
     nesting.has_shared |= !is_apart;
@@ -288,8 +292,8 @@ fn attach(
     Ok(())
 }
 
-/// Mounts a file system of the container's own: first at `aside`, a folder of the host's, where it is certain that what is
-/// opened is that mount.
+/// Mounts a new filesystem. It is first mounted at the trusted host directory `aside`, so that the
+/// opened descriptor is certain to be that mount.
 fn mount_new(
     root: &Root,
     nesting: &mut Nesting,
@@ -301,7 +305,7 @@ fn mount_new(
     let options = Options::of(entry);
     let mut data = options.data;
     if kind == "tmpfs" && !data.iter().any(|option| option.starts_with("mode=")) {
-        // As with runc: it has the rights of the folder that it hides.
+        // As in runc, a tmpfs inherits the mode of the directory it covers.
         match open_existing(root, entry.destination()) {
             Ok(hidden) => data.push(format!("mode={:o}", fstat(&hidden)?.st_mode & 0o7777)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -325,7 +329,7 @@ fn mount_new(
     Ok(())
 }
 
-/// At /proc there is the kernel's or nothing, and little in it can be replaced.
+/// Allows only procfs at /proc, and only the [`REPLACEABLE`] files as mount points inside it.
 fn check_target(path: &Path, target: &OwnedFd, brings_procfs: bool) -> io::Result<()> {
     if path == Path::new("/proc") {
         return match brings_procfs {
@@ -340,7 +344,7 @@ fn check_target(path: &Path, target: &OwnedFd, brings_procfs: bool) -> io::Resul
     }
 }
 
-/// Opens a target that is there.
+/// Opens an existing mount target.
 fn open_existing(root: &Root, path: &Path) -> io::Result<OwnedFd> {
     match is_kernels(path) {
         true => root.open_plain(path, OFlags::PATH).map_err(|error| match error.raw_os_error() {
@@ -351,7 +355,7 @@ fn open_existing(root: &Root, path: &Path) -> io::Result<OwnedFd> {
     }
 }
 
-/// Where a mount of the spec goes: opened, and as a path without links.
+/// Resolves and opens a mount point. Returns its descriptor and its symlink-free path.
 fn place(
     root: &Root,
     nesting: &mut Nesting,
@@ -372,7 +376,7 @@ fn place(
     Ok((target, place))
 }
 
-/// Opens a place, made with its parents when it is missing.
+/// Opens a resolved mount point, creating it and its parents if necessary.
 fn open_target(root: &Root, nesting: &Nesting, place: &Path, is_file: bool) -> io::Result<OwnedFd> {
     let (root, path) = nesting.way_to(root, place)?;
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
@@ -403,9 +407,10 @@ fn open_target(root: &Root, nesting: &Nesting, place: &Path, is_file: bool) -> i
     }
 }
 
-/// Shows the container its own cgroups, mostly read-only.
+/// Mounts the cgroup hierarchies for the container, usually read-only.
 fn mount_cgroups(at: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
-    // From the host's cgroup namespace a mount sets the hierarchy's options for all, `nsdelegate` for one (cgroups(7)).
+    // In the host cgroup namespace, mounting changes global options such as `nsdelegate`, so reuse
+    // the current options (cgroups(7)).
     let hosts = if plan.cgroup_namespace { None } else { MountEntry::of_kind("cgroup2")? };
     let unified = hosts.map(|mount| unified_options(&mount.options)).unwrap_or_default();
     if plan.cgroup_v1.is_empty() {
@@ -425,7 +430,7 @@ fn mount_cgroups(at: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
     Ok(mount(NONE, at, NONE, remount, NONE)?)
 }
 
-/// Those of a mount's that the v2 hierarchy has of its own.
+/// Removes generic mount options, leaving the cgroup2-specific options.
 fn unified_options(options: &str) -> String {
     let of_any_mount = |option: &&str| {
         ["ro", "rw", "nosuid", "nodev", "noexec", "nosymfollow", "seclabel"].contains(option)
@@ -434,8 +439,8 @@ fn unified_options(options: &str) -> String {
     options.split(',').filter(|option| !of_any_mount(option)).collect::<Vec<_>>().join(",")
 }
 
-/// What programs know a container by, and where older ones look for mounts: as Docker has it, below all that is mounted.
-/// What the image has there stays.
+/// Creates /.dockerenv and /etc/mtab in the rootfs, as Docker does, unless the image already has
+/// them.
 fn make_marks(root: &Root) -> io::Result<()> {
     let there_or = |made: nix::Result<()>| match made {
         Ok(()) | Err(Errno::EEXIST) => Ok(()),
@@ -448,8 +453,8 @@ fn make_marks(root: &Root) -> io::Result<()> {
     there_or(symlinkat(MOUNTS, &folder, "mtab"))
 }
 
-/// The devices and links that every container has (runtime-spec, config-linux.md, "Default
-/// Devices"). /dev is a tmpfs of the container's own by now, unless somebody asked for another.
+/// Creates the default devices and symlinks (runtime-spec, config-linux.md, "Default Devices").
+/// /dev is a private tmpfs unless the spec mounts something else there.
 fn make_devices(root: &Root, nesting: &Nesting) -> io::Result<()> {
     let (root, rest) = nesting.within(root, Path::new("/dev"))?;
     let dev = root.open_plain(&rest, OFlags::PATH | OFlags::DIRECTORY)?;
@@ -479,7 +484,7 @@ fn make_devices(root: &Root, nesting: &Nesting) -> io::Result<()> {
     Ok(())
 }
 
-/// A device of the host's. One that is there already, as /dev/null is, stays.
+/// Creates the node for a host device. An existing file, such as /dev/null, is kept.
 fn make_device(
     root: &Root,
     nesting: &Nesting,
@@ -505,7 +510,7 @@ fn make_device(
         openat(&folder, name, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, NO_MODE)?;
     let found = fstat(&made)?;
     if found.st_mode & SFlag::S_IFMT.bits() != kind.bits() || found.st_rdev != number {
-        return Err(io::Error::other("another container has put something else there"));
+        return Err(io::Error::other("the device node was replaced by another container"));
     }
     let owner = (device.uid().unwrap_or(0), device.gid().unwrap_or(0));
     let (uid, gid) = ids.map_or(owner, |ids| ids.outside(owner));
@@ -513,8 +518,9 @@ fn make_device(
     Ok(nix::unistd::fchownat(&made, "", Some(uid.into()), Some(gid.into()), itself)?)
 }
 
-/// Makes a device with exactly these rights; false: there is something already. The folder may be a
-/// volume of others', who put a link to the host there a moment later: nothing is done by its name after.
+/// Creates a device node with exactly `mode`. Returns false if the name exists. A later chmod by
+/// name would be unsafe, because the directory may be a shared volume where an attacker can swap in
+/// a symlink.
 fn make_node(
     folder: &OwnedFd,
     name: impl AsRef<OsStr>,
@@ -532,8 +538,8 @@ fn make_node(
     }
 }
 
-/// Makes the root this process's. `pivot_root(".", ".")` puts the old one over it, from where that is
-/// detached (pivot_root(2), "Notes"): no folder for the old root is needed.
+/// Pivots into the new root. `pivot_root(".", ".")` stacks the old root on top, from where it is
+/// detached, so no temporary directory is needed (pivot_root(2), "Notes").
 pub(super) fn switch_root(root: &Root) -> Result<(), String> {
     let switch = || {
         nix::unistd::fchdir(root)?;
@@ -541,11 +547,11 @@ pub(super) fn switch_root(root: &Root) -> Result<(), String> {
         umount2(".", MntFlags::MNT_DETACH)?;
         nix::unistd::chdir("/")
     };
-    switch().map_err(|error: Errno| format!("switch the root: {error}"))
+    switch().map_err(|error: Errno| format!("pivot_root: {error}"))
 }
 
-/// Shows an open terminal at /dev/console: the file that is open, whatever its name leads to by now
-/// (CVE-2025-52565).
+/// Bind-mounts the terminal at /dev/console by descriptor, because its path could have been
+/// replaced (CVE-2025-52565).
 pub(super) fn show_console(root: &Root, nesting: &Nesting, terminal: &OwnedFd) -> io::Result<()> {
     let target = open_target(root, nesting, Path::new("/dev/console"), true)?;
     attach_mount(clone_opened(terminal.as_fd(), false)?.as_fd(), target.as_fd())
@@ -556,7 +562,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hosts_cgroups_keep_their_options() {
+    fn preserves_host_cgroup2_options() {
         let options = "rw,seclabel,nsdelegate,memory_recursiveprot";
         assert_eq!(unified_options(options), "nsdelegate,memory_recursiveprot");
         assert_eq!(unified_options(""), "");

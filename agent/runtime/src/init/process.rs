@@ -1,5 +1,5 @@
-//! From a process in its namespaces to the command: user, limits, privileges, exec. Init and
-//! exec both come through here, so an exec has no more rights than the container.
+//! Sets the user, limits and privileges of a container process and execs its command. Init and exec
+//! share this code, so an exec gets the same restrictions as the container.
 
 use std::ffi::CString;
 use std::fs::{self, File};
@@ -27,9 +27,9 @@ use crate::sys::{self, Forked, Successor};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The exit code of a command that is there and can't be executed, as shells have it.
+/// The shell exit code for a command that exists but cannot be executed.
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
-/// The same of one that is not there.
+/// The shell exit code for a command that was not found.
 pub(crate) const NOT_FOUND: u8 = 127;
 
 /// A command that could not be executed.
@@ -39,7 +39,7 @@ pub(crate) struct ExecFailure {
     pub(crate) message: String,
 }
 
-/// Ready for exec but for what is given up last.
+/// A command that is ready to drop its privileges and exec.
 pub(crate) struct Prepared {
     args: Vec<String>,
     env: Vec<String>,
@@ -53,17 +53,19 @@ pub(crate) struct Prepared {
     apparmor: String,
 }
 
-/// The way into the pid namespace of a container that runs, where its processes see who comes, and may take him
-/// over if they have CAP_SYS_PTRACE: against that no process is protected (ptrace(2), "Ptrace access mode
-/// checking"). So the command is made ready outside, and is born in there with the rights that it is to have.
+/// The final step of entering a running container's PID namespace.
+///
+/// A container process with CAP_SYS_PTRACE can take over any process it can see (ptrace(2), "Ptrace
+/// access mode checking"). The command is therefore prepared outside and forked into the namespace
+/// only after it has dropped its privileges.
 pub(crate) struct Crossing {
     pub(crate) command: Successor,
-    /// Its standard streams are a terminal.
+    /// Whether the standard streams are a terminal.
     pub(crate) terminal: bool,
 }
 
 impl Crossing {
-    /// Returns in there; the process that calls it ends.
+    /// Forks into the PID namespace. Returns in the child, and the parent exits.
     fn cross(&self) -> std::io::Result<()> {
         if let Forked::Parent(_) = self.command.fork()? {
             sys::exit_now(0);
@@ -72,16 +74,16 @@ impl Crossing {
         if self.terminal {
             terminal::control()?;
         }
-        // A fork does not hand it on.
+        // The parent-death signal is not inherited across fork.
         sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as _)
     }
 }
 
-/// Tells the kernel what holds for this process and its children from the next exec on, and when to kill them for
-/// want of memory. `own` is a procfs that shows this process.
+/// Sets the OOM score adjustment, and the AppArmor profile and SELinux label for the next exec.
+/// `own` is a procfs that contains this process.
 pub(crate) fn announce(plan: &Plan, own: &Procfs) -> Result<(), String> {
     let process = plan.spec.process().as_ref();
-    // The agent's own may protect it, which is not for containers.
+    // Always write the score, so that containers do not inherit the agent's OOM protection.
     let adjust = process.and_then(|process| process.oom_score_adj());
     let adjusted = own.write("self/oom_score_adj", &adjust.unwrap_or(0).to_string());
     if let (Some(adjust), Err(error)) = (adjust, adjusted) {
@@ -96,15 +98,17 @@ pub(crate) fn announce(plan: &Plan, own: &Procfs) -> Result<(), String> {
             label => own.write("self/attr/exec", label),
         }
     };
-    confine().map_err(|error: std::io::Error| format!("confine it: {error}"))
+    confine().map_err(|error: std::io::Error| {
+        format!("set the AppArmor profile or SELinux label: {error}")
+    })
 }
 
-/// Where AppArmor is told about this process; none when no profile is wanted.
+/// Opens this process's AppArmor attribute file, or returns `None` if `profile` is empty.
 fn apparmor(profile: &str, own: &Procfs, attribute: &str) -> std::io::Result<Option<File>> {
     if profile.is_empty() {
         return Ok(None);
     }
-    // Beside another security module AppArmor has a folder of its own.
+    // With stacked security modules, AppArmor has its own subdirectory.
     let opened = match own.open(&format!("self/attr/apparmor/{attribute}")) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             own.open(&format!("self/attr/{attribute}"))
@@ -114,25 +118,25 @@ fn apparmor(profile: &str, own: &Procfs, attribute: &str) -> std::io::Result<Opt
     opened.map(Some)
 }
 
-/// Reads the container's own command from its plan. The working directory is made when the image lacks
-/// it, as Docker does.
+/// Prepares the container's main command. Creates the working directory if the image lacks it, as
+/// Docker does.
 pub(crate) fn prepare(root: &Root, plan: &Plan) -> Result<Prepared, String> {
-    let process = plan.spec.process().as_ref().ok_or("the spec names no process")?;
+    let process = plan.spec.process().as_ref().ok_or("the spec has no process")?;
     let args = process.args().clone().unwrap_or_default();
     let env = process.env().clone().unwrap_or_default();
     let cwd = process.cwd().clone();
     if let Some((root, way)) = root.own_way(&cwd) {
-        // Why it can't be there is said when it is entered.
+        // Any error is reported later, when changing into the directory.
         let _ = root.make_folder(&way);
     }
     build(root, plan, process, args, env, cwd, &plan.user, plan.init)
 }
 
-/// The kind of a terminal of which nothing else is said, as in Docker.
+/// The default terminal type, as in Docker.
 const TERMINAL: &str = "TERM=xterm";
 
-/// The container's variables, and over them the command's own, of which a name alone takes one away. Whether it has a
-/// terminal is not the container's to say.
+/// Merges an exec's environment over the container's. A name without `=` unsets the variable. The
+/// default `TERM` depends on whether the exec has a terminal.
 fn exec_env(mut env: Vec<String>, had_terminal: bool, request: &ExecRequest) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     if had_terminal && !request.terminal {
@@ -150,8 +154,8 @@ fn exec_env(mut env: Vec<String>, had_terminal: bool, request: &ExecRequest) -> 
     env
 }
 
-/// Reads a further command for a container that runs, whose root is this process's. `given`: device and inode of the root that it
-/// began with.
+/// Prepares an exec in a running container whose root this process has entered. `given` is the
+/// device and inode of the container's original root.
 pub(crate) fn prepare_exec(
     plan: &Plan,
     request: &ExecRequest,
@@ -163,7 +167,7 @@ pub(crate) fn prepare_exec(
         super::idmap::make_as(ids)?;
         root = root.trusting(if is_given { Trusted::Image } else { Trusted::Nothing });
     }
-    let process = plan.spec.process().as_ref().ok_or("the spec names no process")?;
+    let process = plan.spec.process().as_ref().ok_or("the spec has no process")?;
     let own = process.env().clone().unwrap_or_default();
     let env = exec_env(own, plan.terminal, request);
     let own_cwd = process.cwd().clone();
@@ -191,7 +195,7 @@ fn build(
     init: bool,
 ) -> Result<Prepared, String> {
     if args.is_empty() {
-        return Err("no command: neither the image nor the service names one".to_owned());
+        return Err("no command specified in the image or the service".to_owned());
     }
     let mounts = plan.spec.mounts().as_deref().unwrap_or_default();
     let identity = user::resolve(root, mounts, user, &plan.additional_groups)?;
@@ -230,25 +234,26 @@ fn build(
     })
 }
 
-/// As many as a login has, as in Docker, and not the agent's many: there are programs that go
-/// through all that they could have open, and others that fail above 1024 (select(2)).
+/// Sets the soft open file limit to 1024, as in Docker, instead of inheriting the agent's. Some
+/// programs iterate over every possible descriptor, and others fail above 1024 (select(2)).
 fn default_open_files() -> std::io::Result<()> {
     let hard = sys::hard_rlimit(libc::RLIMIT_NOFILE)?.min(512 << 10);
     sys::set_rlimit(libc::RLIMIT_NOFILE, hard.min(1024), hard)
 }
 
-/// A part of what the host's root has: the kernel counts them for a user, and the container's root is the same.
-/// Timers need them too (timer_create(2)).
+/// Limits pending signals to a quarter of the host's limit. The kernel counts them per UID, which
+/// container root shares with host root, and timers need them too (timer_create(2)).
 fn default_pending() -> std::io::Result<()> {
     let part = sys::hard_rlimit(libc::RLIMIT_SIGPENDING)? / 4;
     sys::set_rlimit(libc::RLIMIT_SIGPENDING, part, part)
 }
 
-/// Who the process runs as may open its own pipes and terminal anew, as by /dev/stdout. A /dev/null is the host's
-/// and gives way to the container's: by /proc/self/fd its rights could be changed for the whole host.
+/// Chowns the stdio pipes and terminal to `uid` so that /dev/stdout can be reopened. Replaces the
+/// host's /dev/null with the container's, because its permissions could be changed through
+/// /proc/self/fd.
 pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), String> {
     type Replace = fn(&OwnedFd) -> nix::Result<()>;
-    let say = |error: nix::Error| format!("give the standard streams to user {uid}: {error}");
+    let say = |error: nix::Error| format!("chown the standard streams to user {uid}: {error}");
     let (input, output, errors) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
     let streams: [(BorrowedFd<'_>, Replace); 3] = [
         (input.as_fd(), |null| dup2_stdin(null)),
@@ -265,7 +270,7 @@ pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), String> {
                 replace(&nothing(root).map_err(say)?).map_err(say)?;
             }
             libc::S_IFCHR if nix::sys::stat::major(found.st_rdev) == super::terminal::MAJOR => {
-                // As with runc: where /dev is read-only, it does without.
+                // As in runc, tolerate a read-only /dev.
                 let _ = nix::unistd::fchown(stream, Some(Uid::from_raw(uid)), None);
             }
             _ => {}
@@ -274,7 +279,7 @@ pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), String> {
     Ok(())
 }
 
-/// The container's /dev/null, or what reads like it where it has taken that away.
+/// Opens the container's /dev/null, or an empty pipe if the container has removed it.
 fn nothing(root: &Root) -> nix::Result<OwnedFd> {
     match root.open_device("/dev/null", NULL) {
         Ok(null) => Ok(null),
@@ -283,18 +288,18 @@ fn nothing(root: &Root) -> nix::Result<OwnedFd> {
 }
 
 impl Prepared {
-    /// Whether it, or what it starts, can have the right to.
+    /// Returns whether the process or its children can have CAP_SYS_ADMIN.
     pub(crate) fn may_mount(&self) -> bool {
         self.capabilities & CapabilitySet::SYS_ADMIN.bits() != 0
     }
 
-    /// Whom it will run as.
+    /// Returns the UID that the command will run as.
     pub(crate) fn uid(&self) -> u32 {
         self.identity.uid
     }
 
-    /// Gives up what the command must not have and becomes it, or has it made by `crossing`. Returns only what went
-    /// wrong.
+    /// Drops privileges and execs the command, first forking into another PID namespace if
+    /// `crossing` is set. Returns only on failure.
     pub(crate) fn exec(self, crossing: Option<&Crossing>) -> ExecFailure {
         let name = excerpt(&self.args[0]);
         self.become_command(crossing).unwrap_or_else(|failure| match failure {
@@ -333,8 +338,11 @@ impl Prepared {
             true => apparmor(&self.apparmor, &root.procfs()?, "current"),
             false => Ok(None),
         };
-        let confine = |error: std::io::Error| Failure::Denied(format!("confine its init: {error}"));
-        // A filter may not let its init open it; it is another's, though, who crosses.
+        let confine = |error: std::io::Error| {
+            Failure::Denied(format!("apply the AppArmor profile to init: {error}"))
+        };
+        // Open the file before seccomp can forbid it. When forking into another PID namespace, the
+        // child must open its own.
         let opened = if crossing.is_none() { current().map_err(confine)? } else { None };
         let identity = &self.identity;
         let (uid, gid) = (Uid::from_raw(identity.uid), Gid::from_raw(identity.gid));
@@ -346,12 +354,12 @@ impl Prepared {
         let permitted = sys::permitted_capabilities()
             .map_err(|error| Failure::Denied(format!("read capabilities: {error}")))?;
         let kept = if identity.uid == 0 { self.capabilities & permitted } else { 0 };
-        // A set-uid program may regain what the bounding set leaves, as in Docker.
+        // As in Docker, a setuid program can regain the capabilities in the bounding set.
         let filter_needs_admin = self.seccomp.is_some() && !self.no_new_privileges;
         let admin = 1u64 << 21;
         let before = if filter_needs_admin { kept | admin } else { kept };
-        // This process has the host's libraries mapped until it is the command, and with that right a path of the
-        // container's could lead to them (/proc/self/map_files). Root has it again by execve.
+        // Drop CAP_CHECKPOINT_RESTORE for now: a container path could use it to reach the mapped
+        // host libraries through /proc/self/map_files. Root regains it on execve.
         let in_use = kept & !CapabilitySet::CHECKPOINT_RESTORE.bits();
         let set_capabilities = |effective, permitted| {
             sys::set_capabilities(effective, permitted, 0)
@@ -366,11 +374,11 @@ impl Prepared {
         if self.no_new_privileges {
             sys::prctl(libc::PR_SET_NO_NEW_PRIVS, 1).map_err(|e| Failure::Denied(e.to_string()))?;
         }
-        // Changing the user clears it, so it is set here: with the shim gone, the container goes.
+        // Kill the container if the shim dies. This must follow the user change, which clears it.
         sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as _)
             .map_err(|error| Failure::Denied(error.to_string()))?;
-        // So that the container's processes need rights over the host's users to look into it. What the host sets for
-        // changed users (fs.suid_dumpable) may have undone it.
+        // Prevent container processes from inspecting this process. The user change may have reset
+        // the flag (fs.suid_dumpable).
         sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(|error| Failure::Denied(error.to_string()))?;
         let args: Vec<CString> = strings(&self.args);
         let env: Vec<CString> = strings(&self.env);
@@ -383,13 +391,13 @@ impl Prepared {
         }
         if let Some(crossing) = crossing {
             crossing.cross().map_err(|error| {
-                Failure::Denied(format!("go to the container's other processes: {error}"))
+                Failure::Denied(format!("enter the container's PID namespace: {error}"))
             })?;
         }
         if self.init {
             let opened = if crossing.is_some() { current().map_err(confine)? } else { opened };
-            // With no more rights than the command has, and under its filter. It never execs, so
-            // its confinement begins now; else the container could not signal it.
+            // The init process has the command's privileges and seccomp filter. It never execs, so
+            // change its profile now, or the container could not signal it.
             if let Some(mut attribute) = opened {
                 attribute
                     .write_all(format!("changeprofile {}", self.apparmor).as_bytes())
@@ -401,9 +409,9 @@ impl Prepared {
         match nix::unistd::execve(&program, &args, &env) {
             Ok(never) => match never {},
             Err(Errno::ENOENT) => Err(Failure::NotFound),
-            Err(Errno::ENOEXEC) => {
-                Err(Failure::Denied("not a program this machine can run (exec format)".to_owned()))
-            }
+            Err(Errno::ENOEXEC) => Err(Failure::Denied(
+                "exec format error: the file is not executable on this machine".to_owned(),
+            )),
             Err(error) => Err(Failure::Denied(error.desc().to_lowercase())),
         }
     }
@@ -415,26 +423,28 @@ impl Prepared {
                 return Err(std::io::Error::other("it is not an absolute path"));
             }
             nix::unistd::fchdir(root.open(way, OFlags::PATH | OFlags::DIRECTORY)?)?;
-            // The kernel names only what lies below the root.
+            // getcwd fails if the directory is outside the root.
             std::env::current_dir().map(drop)
         };
         enter().map_err(|error| {
             let why = match error.raw_os_error() {
-                Some(libc::ELOOP) => "a link leads out of the container, or in circles".to_owned(),
-                Some(libc::ENOENT) => "there is no such folder in the container".to_owned(),
+                Some(libc::ELOOP) => {
+                    "a symlink leads out of the container or forms a loop".to_owned()
+                }
+                Some(libc::ENOENT) => "no such directory in the container".to_owned(),
                 _ => error.to_string(),
             };
             Failure::Denied(format!("working directory {}: {why}", excerpt(&cwd.to_string_lossy())))
         })
     }
 
-    /// The file to execute: as given when it has a slash, else the first in the container's PATH.
+    /// Finds the executable. A name without a slash is looked up in the container's PATH.
     fn find(&self) -> Result<CString, Failure> {
         let name = &self.args[0];
         let c_string = |path: &Path| {
             use std::os::unix::ffi::OsStrExt as _;
             CString::new(path.as_os_str().as_bytes())
-                .map_err(|_| Failure::Denied("the name has a zero byte".to_owned()))
+                .map_err(|_| Failure::Denied("the name contains a NUL byte".to_owned()))
         };
         if name.contains('/') {
             return match executable(Path::new(name)) {
@@ -479,7 +489,7 @@ fn executable(path: &Path) -> Result<(), Failure> {
 }
 
 fn strings(texts: &[String]) -> Vec<CString> {
-    // A zero byte can't be passed on; what stands before it is.
+    // C strings cannot contain NUL, so truncate there.
     let cut = |text: &String| text.split('\0').next().unwrap_or_default().to_owned();
     texts.iter().filter_map(|text| CString::new(cut(text)).ok()).collect()
 }
@@ -510,7 +520,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_exec_has_the_containers_variables_but_for_what_it_says_itself() {
+    fn exec_env_overrides_container_env() {
         let strings = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         for (own, had_terminal, terminal, given, expected) in [
             ("A=1 B=2", false, false, "B=3 C=4", "A=1 B=3 C=4"),

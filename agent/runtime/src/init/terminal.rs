@@ -1,4 +1,4 @@
-//! A process's terminal, from the container's own devpts.
+//! Allocates pseudoterminals from the container's devpts.
 
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -7,19 +7,19 @@ use nix::sys::stat::{fstat, major, minor};
 use crate::rootfs::root_dir::Root;
 use crate::sys;
 
-/// /dev/pts/ptmx (the kernel's devices.txt).
+/// The device number of /dev/pts/ptmx (the kernel's devices.txt).
 const PTMX: (u64, u64) = (5, 2);
-/// That of the terminals which it makes.
+/// The major number of pseudoterminal slaves.
 pub(super) const MAJOR: u64 = 136;
 
 pub(crate) struct Terminal {
-    /// The shim's end.
+    /// The master side, used by the shim.
     pub(crate) master: OwnedFd,
-    /// The process's end.
+    /// The slave side, used by the process.
     pub(crate) slave: OwnedFd,
 }
 
-/// Opens a new one, with so many columns and rows; 0: as the kernel makes it.
+/// Opens a new pseudoterminal of the given size. Zero keeps the kernel default.
 pub(crate) fn open(root: &Root, (columns, rows): (u16, u16)) -> Result<Terminal, String> {
     let say = |error: std::io::Error| format!("open a terminal: {error}");
     let master = root.open_device("/dev/pts/ptmx", PTMX).map_err(say)?;
@@ -30,7 +30,8 @@ pub(crate) fn open(root: &Root, (columns, rows): (u16, u16)) -> Result<Terminal,
     Ok(Terminal { master, slave })
 }
 
-/// The same of the mounts that this process has by now: by one of a namespace that has ended it has no name (ttyname(3)).
+/// Reopens the slave through the current mounts. ttyname(3) fails for a descriptor from a destroyed
+/// mount namespace.
 pub(crate) fn by_its_name(slave: OwnedFd) -> OwnedFd {
     let reopen = || {
         let own = fstat(&slave).ok()?;
@@ -42,16 +43,16 @@ pub(crate) fn by_its_name(slave: OwnedFd) -> OwnedFd {
     reopen().unwrap_or(slave)
 }
 
-/// Makes it this process's standard streams.
+/// Connects this process's standard streams to the terminal.
 pub(crate) fn take_over(slave: &OwnedFd) -> Result<(), String> {
-    let say = |error: nix::Error| format!("take the terminal over: {error}");
+    let say = |error: nix::Error| format!("attach the terminal to the standard streams: {error}");
     nix::unistd::dup2_stdin(slave).map_err(say)?;
     nix::unistd::dup2_stdout(slave).map_err(say)?;
     nix::unistd::dup2_stderr(slave).map_err(say)?;
     Ok(())
 }
 
-/// Makes the terminal that is its standard input that of its session, which it must lead and which has none.
+/// Makes standard input the controlling terminal. The process must be a session leader without one.
 pub(crate) fn control() -> std::io::Result<()> {
     sys::set_controlling_terminal(std::io::stdin().as_fd())
 }

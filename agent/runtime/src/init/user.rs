@@ -1,4 +1,4 @@
-//! Users and groups by name, from the container's own /etc/passwd and /etc/group.
+//! Resolves users and groups against the container's /etc/passwd and /etc/group.
 
 use std::io;
 
@@ -7,21 +7,23 @@ use shoal_files::truncate::excerpt;
 
 use crate::rootfs::root_dir::Root;
 
-/// As in Docker. To the kernel -1, which is 4294967295, means "as it is" (setresuid(2), setgroups(2)): root.
+/// The largest accepted UID or GID, as in Docker. The kernel treats 4294967295 as "unchanged"
+/// (setresuid(2), setgroups(2)), which would leave the process running as root.
 const HIGHEST_ID: u32 = i32::MAX as u32;
 
-/// Whom a process runs as.
+/// The user and groups that a process runs as.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    /// The supplementary ones, `gid` among them. Else a set-gid program would take the process out
-    /// of its own group, and past what files refuse to that (CVE-2022-36109).
+    /// The supplementary groups, including `gid`. Otherwise a setgid program could drop the primary
+    /// group and bypass negative group permissions (CVE-2022-36109).
     pub(crate) groups: Vec<u32>,
     pub(crate) home: String,
 }
 
-/// Resolves `user[:group]` as Docker does: names or numbers; a number need not be in the files.
+/// Resolves `user[:group]` by name or ID, as Docker does. Numeric IDs do not have to be listed in
+/// the files.
 pub(crate) fn resolve(
     root: &Root,
     mounts: &[Mount],
@@ -35,7 +37,7 @@ pub(crate) fn resolve(
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         Err(error) => {
             let why = why_ignored(&error).ok_or_else(|| format!("read {path}: {error}"))?;
-            ignored += &format!("; {path} does not count: {why}");
+            ignored += &format!("; {path} was ignored: {why}");
             Ok::<_, String>(String::new())
         }
     };
@@ -43,15 +45,18 @@ pub(crate) fn resolve(
     resolve_in(&passwd, &group, text, additional).map_err(|error| error + &ignored)
 }
 
-/// Whatever a container puts in a file's place keeps no exec out. None: the host has failed, and the user would be in
-/// root's group for that alone.
+/// Returns the reason to treat an unreadable file as empty, so that a container cannot block execs
+/// by replacing it. Returns `None` for host failures, which must not silently put the user in group
+/// 0.
 fn why_ignored(error: &io::Error) -> Option<&'static str> {
     match error.raw_os_error() {
         Some(libc::EIO | libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ESTALE) => None,
         _ if error.kind() == io::ErrorKind::OutOfMemory => None,
-        Some(libc::ELOOP | libc::EXDEV) => Some("a link on the way to it is not followed"),
-        _ if error.kind() == io::ErrorKind::PermissionDenied => Some("not everybody may read it"),
-        _ => Some("it is no plain file, or too large"),
+        Some(libc::ELOOP | libc::EXDEV) => {
+            Some("its path contains a symlink that cannot be followed safely")
+        }
+        _ if error.kind() == io::ErrorKind::PermissionDenied => Some("it is not world-readable"),
+        _ => Some("it is not a regular file or is too large"),
     }
 }
 
@@ -62,7 +67,7 @@ fn resolve_in(
     additional: &[String],
 ) -> Result<Identity, String> {
     let (user, wanted_group) = match text.split_once(':') {
-        // Nothing behind the colon says nothing: `-u 1000:$GROUP` where there is no GROUP.
+        // An empty group means no group, as in `-u 1000:$GROUP` with GROUP unset.
         Some((user, "")) => (user, None),
         Some((user, group)) => (user, Some(group)),
         None => (text, None),
@@ -92,14 +97,14 @@ fn resolve_in(
     groups.sort_unstable();
     groups.dedup();
     if let Some(id) = groups.iter().chain([&uid, &gid]).find(|id| **id > HIGHEST_ID) {
-        return Err(format!("user {text:?} has the id {id}; the highest is {HIGHEST_ID}"));
+        return Err(format!("invalid ID {id} for user {text:?}: the maximum is {HIGHEST_ID}"));
     }
     let home = if home.is_empty() { "/" } else { home }.to_owned();
     Ok(Identity { uid, gid, groups, home })
 }
 
-/// Name, user, group and home of a line of /etc/passwd. What else it has is not looked at: the file is the image's, and
-/// a line may be as long as that.
+/// Parses the name, UID, GID and home directory from a line of /etc/passwd. Other fields are
+/// skipped, because the untrusted line can be very long.
 fn account(line: &str) -> Option<(&str, u32, u32, &str)> {
     let mut fields = line.split(':');
     let name = fields.next()?;
@@ -107,7 +112,8 @@ fn account(line: &str) -> Option<(&str, u32, u32, &str)> {
     Some((name, uid, gid, fields.nth(1)?))
 }
 
-/// A number is never a name: the image's files could make root of it (CVE-2016-3697).
+/// Matches an account by ID or name. A number never matches a name, or the image could map it to
+/// root (CVE-2016-3697).
 fn is_wanted(wanted: &str, number: Option<u32>, name: &str, id: u32) -> bool {
     number.map_or(name == wanted, |number| number == id)
 }
@@ -154,28 +160,28 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_no_name_that_the_image_gives_to_root() {
+    fn numeric_id_is_never_treated_as_name() {
         let passwd = format!("1000:x:0:0::/:/bin/sh\n{PASSWD}");
         let found = resolve_in(&passwd, "34:x:0:\n", "1000:34", &[]).unwrap();
         assert_eq!((found.uid, found.gid), (1000, 34));
     }
 
     #[test]
-    fn ids_that_the_kernel_takes_for_none_are_refused() {
+    fn rejects_out_of_range_ids() {
         let none = u32::MAX.to_string();
         let passwd = format!("{PASSWD}user:x:{none}:0::/:/bin/sh\nmember:x:7:{none}::/:/bin/sh\n");
         let group = format!("{GROUP}none:x:{none}:web\n");
         let both = format!("1:{none}");
         for text in [&none, "2147483648", &both, "user", "member", "1:none", "web"] {
             let refused = resolve_in(&passwd, &group, text, &[]);
-            assert!(refused.is_err_and(|why| why.contains("the highest is 2147483647")), "{text}");
+            assert!(refused.is_err_and(|why| why.contains("the maximum is 2147483647")), "{text}");
         }
         assert!(resolve_in(PASSWD, GROUP, "1", &[none]).is_err());
         assert_eq!(resolve_in(PASSWD, GROUP, "2147483647", &[]).unwrap().uid, HIGHEST_ID);
     }
 
     #[test]
-    fn a_file_that_the_host_fails_to_read_is_not_taken_for_empty() {
+    fn host_read_errors_are_not_ignored() {
         let is_ignored = |errno| why_ignored(&io::Error::from_raw_os_error(errno)).is_some();
         assert_eq!([libc::EIO, libc::EMFILE, libc::ENOTDIR].map(is_ignored), [false, false, true]);
     }

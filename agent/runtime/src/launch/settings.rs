@@ -1,4 +1,4 @@
-//! What the agent tells a shim, and how.
+//! The configuration that the agent sends to a shim, and its wire format.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use crate::cgroup;
 use crate::init_config::IdRange;
 
-/// A container's standard streams.
+/// Configuration of a container's standard streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct StreamSettings {
     pub(crate) terminal: bool,
     pub(crate) stdin: bool,
-    /// Standard input ends with the first client that brought some.
+    /// Whether stdin closes when the first client that supplies input disconnects.
     pub(crate) stdin_once: bool,
 }
 
@@ -33,58 +33,61 @@ impl StreamSettings {
     }
 }
 
-/// What the agent tells a shim.
+/// A shim's configuration, sent by the agent.
 pub(crate) struct Settings {
     pub(crate) dir: PathBuf,
     pub(crate) log: PathBuf,
     pub(crate) log_size: u64,
     pub(crate) log_files: u32,
-    /// Fields of the journal's entries; empty: no journal.
+    /// Fields added to journald entries. Empty disables journald logging.
     pub(crate) journal: String,
     pub(crate) streams: StreamSettings,
-    /// Which namespaces to make, as clone flags.
+    /// Namespaces to create, as `CLONE_*` flags.
     pub(crate) namespaces: u64,
-    /// Counts processes killed for want of memory.
+    /// The cgroup file that counts OOM kills.
     pub(crate) oom_file: PathBuf,
-    /// The host's ids that the container's are mapped to; none: they are the host's.
+    /// Host ID range for the user namespace, or `None` to use host IDs unmapped.
     pub(crate) ids: Option<IdRange>,
-    /// The v2 group to clone into; empty on hosts with v1 alone.
+    /// The v2 cgroup to clone into. Empty on v1-only hosts.
     pub(crate) cgroup: PathBuf,
-    /// The folder that the container writes to.
+    /// Directory of the container's writable layer.
     pub(crate) layer: PathBuf,
-    /// The v1 files that a process enters the container's groups through.
+    /// The cgroup v1 files through which a process joins the container's cgroups.
     pub(crate) tasks: Vec<PathBuf>,
 }
 
 impl Settings {
-    /// The v2 group of the container, open.
+    /// Opens the container's v2 cgroup, if it has one.
     pub(crate) fn open_cgroup(&self) -> Result<Option<fs::File>, String> {
         if self.cgroup.as_os_str().is_empty() {
             return Ok(None);
         }
         let opened = fs::File::open(&self.cgroup);
-        opened.map(Some).map_err(|error| format!("open cgroup {}: {error}", self.cgroup.display()))
+        opened
+            .map(Some)
+            .map_err(|error| format!("cannot open cgroup {}: {error}", self.cgroup.display()))
     }
 
-    /// What kills all in the container's v2 group, if there is one. To be opened before it is needed: on Linux 6.1 the
-    /// container can keep that group's folder locked.
+    /// Opens the v2 cgroup's `cgroup.kill` file, if any. Call it early: on Linux 6.1 the container
+    /// can keep the cgroup directory locked.
     pub(crate) fn open_kill(&self) -> Option<fs::File> {
         let group = Some(&*self.cgroup).filter(|path| *path != Path::new(""))?;
         fs::File::options().write(true).open(group.join("cgroup.kill")).ok()
     }
 
-    /// Kills all in the container's groups; first by what [`Self::open_kill`] has given.
+    /// Kills all processes in the container's cgroups, first trying the file from
+    /// [`Self::open_kill`].
     pub(crate) fn kill_all(&self, kill: Option<&fs::File>) -> io::Result<()> {
-        // What that does not do, the rest does.
+        // If this fails, the fallback below kills the processes.
         let _ = kill.map(|mut kill| kill.write_all(b"1"));
         let v2 = Some(&*self.cgroup).filter(|path| *path != Path::new(""));
         let v1 = self.tasks.iter().filter_map(|file| file.parent());
         cgroup::kill(&v2.into_iter().chain(v1).collect::<Vec<_>>())
     }
 
-    /// The v2 group that a container's first process is in now, open. One that has made groups of its
-    /// own in the container's has left that: with controllers enabled for others, a group takes no
-    /// processes itself (cgroups(7), "no internal processes" rule).
+    /// Opens the v2 cgroup that the container's init is currently in. Init may have moved to a
+    /// child cgroup, and a cgroup with controllers enabled for its children accepts no processes
+    /// (cgroups(7), "no internal processes" rule).
     pub(crate) fn open_cgroup_of(&self, init: libc::pid_t) -> Result<Option<fs::File>, String> {
         let groups = fs::read_to_string(format!("/proc/{init}/cgroup")).unwrap_or_default();
         let own = groups.lines().find_map(|line| line.strip_prefix("0::")).map(Path::new);
@@ -96,23 +99,26 @@ impl Settings {
             Some(below) if !self.cgroup.as_os_str().is_empty() => {
                 let path = self.cgroup.join(below);
                 let opened = fs::File::open(&path);
-                opened.map(Some).map_err(|error| format!("open cgroup {}: {error}", path.display()))
+                opened
+                    .map(Some)
+                    .map_err(|error| format!("cannot open cgroup {}: {error}", path.display()))
             }
-            // It has left its own groups altogether, which only a privileged one can.
+            // Init has left the container's cgroup tree, which only a privileged container can do.
             _ => self.open_cgroup(),
         }
     }
 
-    /// Moves this process, which has one thread, into the container's v1 groups.
+    /// Moves this process, which must be single-threaded, into the container's v1 cgroups.
     pub(crate) fn enter_v1_groups(&self) -> Result<(), String> {
         for file in &self.tasks {
             fs::write(file, "0")
-                .map_err(|error| format!("enter cgroup {}: {error}", file.display()))?;
+                .map_err(|error| format!("cannot join cgroup {}: {error}", file.display()))?;
         }
         Ok(())
     }
 
-    /// As one message: values with a zero byte between them. JSON would take memory, which each shim keeps.
+    /// Encodes the settings as NUL-separated values. JSON would increase every shim's resident
+    /// memory.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let ids = self.ids.map(|ids| format!("{}:{}:{}", ids.uid, ids.gid, ids.count));
         let mut values: Vec<OsString> = vec![
@@ -177,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shim_hears_what_the_agent_has_said() {
+    fn settings_round_trip() {
         let said = Settings {
             dir: "/run/box".into(),
             log: "/var/log".into(),

@@ -1,6 +1,7 @@
-//! A user namespace, and the namespaces that it is to own, made by a short-lived child: what a
-//! process makes belongs to the user namespace that it is in, and init must stay the host's root
-//! until its mounts are done.
+//! Creates a user namespace, and the namespaces it owns, in a short-lived child process.
+//!
+//! A namespace is owned by its creator's user namespace. Init cannot be the creator, because it
+//! must remain root on the host until its mounts are set up.
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -13,10 +14,10 @@ use nix::unistd::Uid;
 use crate::init_config::IdRange;
 use crate::sys::{self, Forked};
 
-/// The namespaces, held by their files.
+/// Open handles to a user namespace and the namespaces it owns.
 pub(crate) struct UserNamespace {
     pub(crate) user: File,
-    /// Those that it owns.
+    /// Namespaces owned by the user namespace.
     pub(crate) others: Vec<File>,
 }
 
@@ -26,14 +27,14 @@ const OWNED: [(CloneFlags, &str); 3] = [
     (CloneFlags::CLONE_NEWUTS, "uts"),
 ];
 
-/// Those of `namespaces` (clone flags) that a user namespace can own here.
+/// Returns the subset of the `CLONE_*` flags that is created inside the user namespace.
 pub(crate) fn owned(namespaces: u64) -> u64 {
     OWNED.iter().fold(0, |set, (flag, _)| set | (namespaces & flag.bits() as u64))
 }
 
-/// Makes the user namespace with the ids of `range`, and in it `namespaces` (clone flags).
+/// Creates a user namespace mapped to `range`, and inside it the `namespaces` (`CLONE_*` flags).
 pub(crate) fn make(range: IdRange, namespaces: u64) -> Result<UserNamespace, String> {
-    let say = |error: std::io::Error| format!("make a user namespace: {error}");
+    let say = |error: std::io::Error| format!("cannot create a user namespace: {error}");
     let (mut here, there) = UnixStream::pair().map_err(say)?;
     let owners = [IdRange::OWNERS, range].map(any);
     let child = match sys::fork().map_err(say)? {
@@ -45,13 +46,13 @@ pub(crate) fn make(range: IdRange, namespaces: u64) -> Result<UserNamespace, Str
     };
     drop(there);
     let made = collect(&mut here, child, range, namespaces);
-    // It waits for this, or has ended.
+    // The child is waiting to be killed or has already exited.
     let _ = sys::send_signal(child, libc::SIGKILL);
     let _ = sys::wait(child);
     made
 }
 
-/// The child: one byte for each step that is done, else the step's error as a number.
+/// Runs in the child. After each step, sends the parent 0 on success or the errno.
 fn be_in_it(mut parent: UnixStream, [owner, spare]: [u32; 2], namespaces: u64) -> ! {
     let tell = |parent: &mut UnixStream, done: nix::Result<()>| {
         let code = done.map_or_else(|error| error as i32, |()| 0);
@@ -60,7 +61,7 @@ fn be_in_it(mut parent: UnixStream, [owner, spare]: [u32; 2], namespaces: u64) -
         }
     };
     let owned = match become_owner(owner) {
-        // The agent is in a user namespace itself, which lacks that number.
+        // The agent itself runs in a user namespace that does not map this UID.
         Err(nix::Error::EINVAL) => become_owner(spare),
         owned => owned,
     };
@@ -71,16 +72,18 @@ fn be_in_it(mut parent: UnixStream, [owner, spare]: [u32; 2], namespaces: u64) -
     }
     let flags = CloneFlags::from_bits_truncate(namespaces as i32);
     tell(&mut parent, unshare(flags));
-    // Held until the parent has opened all.
+    // Keep the namespaces alive until the parent has opened them.
     let _ = parent.read_exact(&mut word);
     sys::exit_now(0)
 }
 
-/// One of a range's users, whom no other container has by chance.
+/// Picks a random UID from `range` to own the user namespace, so that another container is unlikely
+/// to share it.
 ///
-/// Who makes a user namespace has all rights over it, and so has everybody else of his number outside (user_
-/// namespaces(7)). What is used up in it is counted for that number too: instances of inotify, queues, signals. Root in a
-/// container without a namespace can take any number, and find this one by trying.
+/// Every outside process with the owner's UID has full capabilities in the namespace
+/// (user_namespaces(7)). Inotify instances, message queues and pending signals are also charged to
+/// that UID. Root in a container without a user namespace can assume any UID and could find this
+/// one by brute force.
 fn any(range: IdRange) -> u32 {
     let random = RandomState::new().build_hasher().finish();
     range.uid + (random % u64::from(range.count)) as u32
@@ -89,7 +92,8 @@ fn any(range: IdRange) -> u32 {
 fn become_owner(uid: u32) -> nix::Result<()> {
     let system = |error: std::io::Error| nix::Error::from_raw(error.raw_os_error().unwrap_or(0));
     nix::unistd::seteuid(Uid::from_raw(uid))?;
-    // The change has taken them; some hosts let nobody else make one.
+    // `seteuid` cleared the effective capabilities. Some hosts require them to create a user
+    // namespace.
     let all = sys::permitted_capabilities().map_err(system)?;
     sys::set_capabilities(all, all, 0).map_err(system)
 }
@@ -108,16 +112,16 @@ fn collect(
             code => Err(format!("{what}: {}", std::io::Error::from_raw_os_error(code))),
         }
     };
-    hear(child, "make a user namespace")?;
+    hear(child, "cannot create a user namespace")?;
     for (file, first) in [("uid_map", range.uid), ("gid_map", range.gid)] {
         fs::write(format!("/proc/{pid}/{file}"), format!("0 {first} {}\n", range.count))
-            .map_err(|error| format!("set the {file} of a user namespace: {error}"))?;
+            .map_err(|error| format!("cannot set the {file} of a user namespace: {error}"))?;
     }
-    child.write_all(&[1]).map_err(|error| format!("make a user namespace: {error}"))?;
-    hear(child, "make namespaces in a user namespace")?;
+    child.write_all(&[1]).map_err(|error| format!("cannot create a user namespace: {error}"))?;
+    hear(child, "cannot create namespaces in a user namespace")?;
     let open = |name: &str| {
         let path = format!("/proc/{pid}/ns/{name}");
-        File::open(&path).map_err(|error| format!("open {path}: {error}"))
+        File::open(&path).map_err(|error| format!("cannot open {path}: {error}"))
     };
     let others = OWNED.iter().filter(|(flag, _)| namespaces & flag.bits() as u64 != 0);
     Ok(UserNamespace {

@@ -1,4 +1,5 @@
-//! Whose the files are that a container is given: its user's, by the names in its own files.
+//! Resolves the owner of files that are provided to a container, using the container's own user
+//! database.
 
 use std::path::Path;
 
@@ -7,7 +8,8 @@ use crate::init_config::Rootfs;
 use crate::rootfs::root_dir::Root;
 use crate::rootfs::volume_populate::{Image, apart};
 
-/// The user and group that `user[:group]` means to a container that does not run yet. `at` is any folder.
+/// Resolves `user[:group]` to a UID and GID for a container that is not running. `at` is any
+/// directory to use as a temporary mount point.
 pub(crate) fn owner(rootfs: &Rootfs, text: &str, at: &Path) -> Result<(u32, u32), String> {
     let numbers = text.split_once(':').map(|(user, group)| (user.parse(), group.parse()));
     match (text, numbers) {

@@ -1,14 +1,14 @@
-//! Gives a container's new volumes what its image has at their places, as Docker does when it makes a
-//! container: contents, owners, modes, times, links, devices and extended attributes. Unlike there, nothing that raises
-//! whoever finds it comes to a volume that is not containers' alone.
+//! Populates new volumes from the image, as Docker does, preserving owners, modes, times, links,
+//! devices and xattrs. Unlike in Docker, files that allow privilege escalation are copied only to
+//! volumes that are private to containers.
 //!
-//! A volume gets all of it or nothing: it is copied to a folder in the volume, and moved to its place when it is
-//! whole ([`staging`]). What an end has interrupted, whoever uses the volume next begins anew or, when it was whole,
-//! finishes.
+//! Population is all or nothing: files are copied to a [`staging`] directory in the volume and then
+//! moved into place. After a crash, the next user of the volume restarts an incomplete copy or
+//! finishes the move.
 //!
-//! Another container may have the volume already and change it meanwhile, as may whoever has the host's folder that
-//! it is made of: everything is opened beneath the volume, nothing that was there is written to, and no lock is taken
-//! that they could hold. Nobody else can reach the image's side: it is mounted read-only, for this alone.
+//! Another container or a host user may modify the volume concurrently. All paths are therefore
+//! opened beneath the volume, existing files are never written to, and no lock is used that they
+//! could hold. The image is read from a private read-only mount.
 
 mod copy;
 mod staging;
@@ -33,38 +33,38 @@ use crate::sys::restrict_mount;
 use copy::copy;
 use staging::Staging;
 
-/// What a container does for one of its volumes before it has it.
+/// When to populate a volume from the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Filling {
-    /// Gives it what the image has, when it is empty: the container is new.
+    /// Populate the volume if it is empty. Used for new containers.
     New,
-    /// The same when somebody before it has not come to the end of that.
+    /// Populate the volume only if an earlier attempt was interrupted.
     Begun,
-    /// Takes it without anything of the image's.
+    /// Never copy from the image.
     Never,
 }
 
-/// A volume, and its place in the container.
+/// A volume to populate and its mount point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeFiles {
-    /// Where its files are. Others may write there.
+    /// The volume's data directory, which untrusted processes may write to.
     pub files: PathBuf,
-    /// A folder of the volume's that nobody comes to but the agent. It is locked while the volume is filled, and
-    /// has what is known of that.
+    /// The volume's metadata directory, accessible only to the agent. It records population
+    /// progress and is locked meanwhile.
     pub notes: PathBuf,
-    /// In the container.
+    /// The mount point in the container.
     pub target: PathBuf,
-    /// What it gets.
+    /// When to populate the volume.
     pub filling: Filling,
-    /// Only containers come to it. Where others may, of the host or elsewhere, nothing that it gets gives them rights:
-    /// no set-user-id or set-group-id bits, no file capabilities, no devices.
+    /// Whether only containers can access the volume. If not, setuid and setgid bits, file
+    /// capabilities and devices are not copied.
     pub is_private: bool,
 }
 
-/// Removes a tree that a container may have changed.
+/// A function that safely removes an untrusted directory tree.
 pub(crate) type Remove = fn(&Path) -> io::Result<()>;
 
-/// What is to be done for a volume next.
+/// The next action for a volume.
 #[derive(Debug)]
 enum Step<'a> {
     Copy,
@@ -72,7 +72,7 @@ enum Step<'a> {
     Nothing,
 }
 
-/// For those who copy the new container's files already.
+/// How long to wait for file copies that have the container's layer mounted.
 const LAYER_PATIENCE: Duration = Duration::from_secs(10);
 
 impl<'a> Step<'a> {
@@ -80,7 +80,7 @@ impl<'a> Step<'a> {
         let is_begun = staging::is_begun(&volume.notes);
         match Staging::find(&volume.notes, files)? {
             Some(staging) if staging.is_whole() => return Ok(Self::Finish(staging)),
-            // It may be of another image.
+            // A partial copy may be from another image.
             Some(staging) => staging.remove(remove)?,
             None => {}
         }
@@ -94,7 +94,7 @@ impl<'a> Step<'a> {
 }
 
 impl VolumeFiles {
-    /// Whether there may be something to do.
+    /// Returns whether the volume may need to be populated.
     fn is_due(&self) -> io::Result<bool> {
         let is_new = self.filling == Filling::New;
         Ok(staging::is_begun(&self.notes) || is_new && is_empty(&Folder::at(&self.files)?)?)
@@ -110,8 +110,8 @@ fn is_empty(folder: &Folder) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Does for each volume what its container is to do. `at` is any folder: the image is mounted there, where
-/// nobody else sees it.
+/// Populates `volumes` from the container's image. `at` is any directory on which to mount the
+/// image in a private mount namespace.
 pub(crate) fn fill(
     rootfs: &Rootfs,
     volumes: &[VolumeFiles],
@@ -123,10 +123,11 @@ pub(crate) fn fill(
         move |error: io::Error| match error.raw_os_error() {
             Some(libc::ELOOP | libc::ENOENT | libc::ENOTDIR) => {
                 format!(
-                    "fill {path} with what the image has: another container changes it meanwhile"
+                    "cannot populate volume {path} from the image: another container is \
+                     modifying it"
                 )
             }
-            _ => format!("fill {path} with what the image has: {error}"),
+            _ => format!("cannot populate volume {path} from the image: {error}"),
         }
     };
     let mut due = Vec::new();
@@ -138,8 +139,8 @@ pub(crate) fn fill(
     if due.is_empty() {
         return Ok(());
     }
-    // Two containers that are made at once both have them whole. In order, so that neither waits for the
-    // other; let go of at the end.
+    // Lock the volumes so that concurrently created containers see them fully populated. Locking in
+    // sorted order prevents deadlocks.
     let notes: BTreeSet<&Path> = due.iter().map(|volume| volume.notes.as_path()).collect();
     let locks = notes
         .into_iter()
@@ -149,7 +150,7 @@ pub(crate) fn fill(
         let (mut image, mut room) = (None, Room::lenient());
         for volume in due {
             let files = Folder::at(&volume.files).map_err(say(volume))?;
-            // Another container may have done it meanwhile.
+            // Another container may have populated the volume before the lock was acquired.
             let copied = match Step::next(volume, &files, remove).map_err(say(volume))? {
                 Step::Nothing => None,
                 Step::Finish(staging) => Some(staging),
@@ -171,12 +172,12 @@ pub(crate) fn fill(
     })
 }
 
-/// Does it in a thread of its own, which may have a mount namespace of its own from then on.
+/// Runs `work` on a dedicated thread, so that it can unshare its mount namespace.
 pub(crate) fn apart<T: Send>(work: impl FnOnce() -> Result<T, String> + Send) -> Result<T, String> {
     thread::scope(|scope| {
         let thread = thread::Builder::new().name("image".to_owned()).spawn_scoped(scope, work);
         let thread = thread.map_err(|error| format!("start a thread: {error}"))?;
-        thread.join().unwrap_or_else(|_| Err("the work on the image ended early".to_owned()))
+        thread.join().unwrap_or_else(|_| Err("the image worker thread panicked".to_owned()))
     })
 }
 
@@ -186,7 +187,7 @@ fn lock(notes: &Path) -> io::Result<Folder> {
     Ok(folder)
 }
 
-/// A container's files as they are, in this thread's mount namespace.
+/// A container's filesystem, mounted read-only in this thread's mount namespace.
 pub(crate) struct Image {
     root: Folder,
     at: PathBuf,
@@ -194,13 +195,14 @@ pub(crate) struct Image {
 }
 
 impl Image {
-    /// For a thread that nobody else uses ([`apart`]).
+    /// Mounts the filesystem. Must be called on a dedicated thread (see [`apart`]).
     pub(crate) fn mount(rootfs: &Rootfs, at: &Path) -> Result<Self, String> {
         let none = None::<&str>;
         let say = |error: nix::Error| format!("mount the image: {error}");
         unshare(CloneFlags::CLONE_NEWNS).map_err(say)?;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).map_err(say)?;
-        // Files get the rights that they are made with; the thread shares this with no other by now.
+        // Create files with exactly the requested mode. After unshare, the umask is private to this
+        // thread.
         nix::sys::stat::umask(nix::sys::stat::Mode::empty());
         let Rootfs::Overlay { lower, upper, .. } = rootfs;
         let mounted = upperdir_lock::claim(upper, LAYER_PATIENCE)
@@ -209,7 +211,7 @@ impl Image {
         mount_layers(at, &layers, "")?;
         let open = || {
             let root = Folder::at(at)?;
-            // What the image has there is no reason to open a device of the host's.
+            // Device nodes in the image must not open host devices.
             restrict_mount(root.as_fd(), MsFlags::MS_NODEV, false)?;
             Ok(root)
         };
@@ -220,12 +222,14 @@ impl Image {
 
 impl Drop for Image {
     fn drop(&mut self) {
-        // The namespace goes with the thread, and the mount with it; but a little later.
+        // Unmount explicitly, because the namespace is torn down only some time after the thread
+        // exits.
         let _ = umount2(&self.at, MntFlags::MNT_DETACH);
     }
 }
 
-/// Copies what the image has to a folder in the volume. None: it has no files there, and nothing is left to do.
+/// Copies the image's files to a staging directory in the volume. Returns `None` if there are no
+/// files to move.
 fn copy_whole<'a>(
     image: &Folder,
     volume: &'a VolumeFiles,
@@ -236,15 +240,16 @@ fn copy_whole<'a>(
     let from = match image.folder(&volume.target) {
         Ok(from) => from,
         Err(error) => match error.raw_os_error() {
-            // The image has no folder there.
+            // The image has no directory at the mount point.
             Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP) => return Ok(None),
             _ => return Err(error),
         },
     };
-    // A disk of the volume's own is its user's to fill.
+    // Enforce the free space reserve only on the agent's own disk.
     let is_agents = files.stat()?.st_dev == rustix::fs::stat(&volume.notes)?.st_dev;
     let room = is_agents.then_some(room);
-    // As the folders of databases are: an owner and a mode need no notes, which wait for the disk.
+    // An empty directory, typical for databases, needs only its owner and mode. Skip staging, which
+    // requires an fsync.
     if is_empty(&from)? {
         return copy(&from, files, volume.is_private, room).map(|_| None);
     }
@@ -253,7 +258,7 @@ fn copy_whole<'a>(
     match copied.and_then(|names| staging.mark_whole(names)) {
         Ok(()) => Ok(Some(staging)),
         Err(error) => {
-            // The first error tells more.
+            // Report the original error rather than a cleanup error.
             let _ = staging.remove(remove);
             Err(error)
         }
@@ -272,7 +277,7 @@ mod tests {
 
     const REMOVE: Remove = |path| fs::remove_dir_all(path);
 
-    /// An image with a folder `data`, and an empty volume.
+    /// An image with a `data` directory, and an empty volume.
     struct Fixture {
         dir: tempfile::TempDir,
         image: Folder,
@@ -309,7 +314,7 @@ mod tests {
             names
         }
 
-        /// Begins a copy, and leaves it as an agent's end does. Returns its folder.
+        /// Starts a copy and abandons it as a crash would. Returns the staging directory.
         fn interrupt(&self) -> PathBuf {
             drop(Staging::make(&self.path("notes"), &self.files).unwrap());
             self.path("volume").join(self.names().remove(0))
@@ -317,9 +322,9 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_copied_whole_leaves_nothing_but_what_others_have_made() {
+    fn failed_copy_cleans_up_and_keeps_other_files() {
         let fixture = Fixture::new();
-        // Deeper than a path can say: each is made from the one before.
+        // Exceed PATH_MAX by creating each directory relative to its parent.
         let mut folder = Folder::at(&fixture.path("image/data")).unwrap();
         let name = "z".repeat(200);
         for _ in 0..25 {
@@ -335,9 +340,9 @@ mod tests {
         assert!(!staging::is_begun(&volume.notes));
     }
 
-    /// What an agent's end leaves at each point.
+    /// Covers a crash at each stage of population.
     #[test]
-    fn a_volume_has_all_of_one_image_or_nothing() {
+    fn interrupted_population_is_all_or_nothing() {
         let fixture = Fixture::new();
         let mode = fs::Permissions::from_mode(0o700);
         fs::set_permissions(fixture.path("image/data/sub"), mode).unwrap();
@@ -345,23 +350,25 @@ mod tests {
         let [new, begun, never] = [new, begun, never].map(|filling| fixture.volume(filling));
         let next = |volume| Step::next(volume, &fixture.files, REMOVE).unwrap();
 
-        // Of another image, while it was copied.
+        // A crash while copying from another image.
         for (volume, is_copied) in [(&begun, true), (&never, false)] {
             fs::write(fixture.interrupt().join("files/other"), "").unwrap();
             assert_eq!(matches!(next(volume), Step::Copy), is_copied, "{volume:?}");
             assert!(fixture.names().is_empty());
         }
-        // Begun by nobody, it is not for those who are there already.
+        // Without an interrupted attempt, an existing container does not populate the volume.
         assert!(matches!(next(&begun), Step::Nothing));
 
-        // While it was moved: some of it is in use already.
+        // A crash during the move, after which some files are already in use.
         drop(
             copy_whole(&fixture.image, &new, &fixture.files, REMOVE, &mut Room::lenient())
                 .unwrap()
                 .unwrap(),
         );
         fs::write(fixture.path("volume/early"), "changed").unwrap();
-        let Step::Finish(staging) = next(&never) else { panic!("it is whole") };
+        let Step::Finish(staging) = next(&never) else {
+            panic!("the staged copy should be complete")
+        };
         staging.finish(REMOVE).unwrap();
         assert_eq!(fixture.names(), ["early", "sub"]);
         let text = |path| fs::read_to_string(fixture.path(path)).unwrap();
@@ -372,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_a_volume_is_taken_for_what_the_agent_has_begun() {
+    fn user_files_are_not_mistaken_for_staging() {
         let fixture = Fixture::new();
         let [new, begun, never] = [Filling::New, Filling::Begun, Filling::Never];
         let volumes = [new, begun, never].map(|filling| fixture.volume(filling));
@@ -386,24 +393,24 @@ mod tests {
         for name in names {
             fs::create_dir_all(fixture.path("volume").join(name).join("files/db")).unwrap();
         }
-        look("by names");
+        look("similar names");
         assert_eq!(fixture.names(), names);
         for name in names {
             fs::remove_dir_all(fixture.path("volume").join(name)).unwrap();
         }
 
-        // Somebody's folder has the name of the one that was begun.
+        // A user's directory has taken the staging directory's name.
         let staging = fixture.interrupt();
         fs::create_dir_all(fixture.path("volume/db/files")).unwrap();
         fs::write(fixture.path("volume/db/files/row"), "kept").unwrap();
         fs::rename(&staging, fixture.path("volume/own")).unwrap();
         fs::rename(fixture.path("volume/db"), &staging).unwrap();
-        look("in its place");
+        look("swapped directory");
         assert_eq!(fs::read_to_string(staging.join("files/row")).unwrap(), "kept");
     }
 
     #[test]
-    fn who_puts_files_back_does_not_hold_up_others_for_ever() {
+    fn moving_files_back_cannot_block_population() {
         let fixture = Fixture::new();
         let volume = fixture.volume(Filling::New);
         let staging =
@@ -424,7 +431,7 @@ mod tests {
             is_over.store(true, Ordering::Relaxed);
             finished
         });
-        // Whoever was quicker.
+        // The outcome depends on which thread wins the race.
         if let Err(error) = finished {
             let words = error.to_string();
             assert!(words.contains("as fast as") || words.contains("not empty"), "{words}");

@@ -1,6 +1,6 @@
-//! Capabilities by name and as bit sets (capabilities(7)).
+//! Converts between capability names and bit sets (capabilities(7)).
 
-/// In the kernel's order: the position is the number.
+/// Capability names, indexed by capability number.
 const NAMES: [&str; 41] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -45,7 +45,7 @@ const NAMES: [&str; 41] = [
     "CHECKPOINT_RESTORE",
 ];
 
-/// What Docker gives a container that asks for nothing.
+/// Docker's default capabilities.
 const DEFAULT: [&str; 14] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -63,23 +63,25 @@ const DEFAULT: [&str; 14] = [
     "AUDIT_WRITE",
 ];
 
-/// The number of a capability, with or without `CAP_`, in any case.
+/// Returns the number of a capability. The name is case-insensitive and the `CAP_` prefix is
+/// optional.
 pub(crate) fn bit(name: &str) -> Option<u32> {
     let upper = name.to_ascii_uppercase();
     let short = upper.strip_prefix("CAP_").unwrap_or(&upper);
     NAMES.iter().position(|known| *known == short).map(|position| position as u32)
 }
 
-/// Docker's default set with some added and some dropped; `ALL` means every one.
+/// Returns Docker's default set with `add` and `drop` applied. `ALL` stands for every capability.
 ///
 /// # Errors
-/// The first name that is no capability.
+///
+/// Returns an error for the first unknown name.
 pub fn set(add: &[String], drop: &[String]) -> Result<u64, String> {
     let all = (1u64 << NAMES.len()) - 1;
     let is_all = |name: &String| name.eq_ignore_ascii_case("ALL");
     let bits = |names: &[String]| {
         names.iter().filter(|name| !is_all(name)).try_fold(0u64, |set, name| {
-            let unknown = || format!("{name:?} is no capability; see capabilities(7)");
+            let unknown = || format!("unknown capability {name:?}; see capabilities(7)");
             bit(name).map(|bit| set | 1 << bit).ok_or_else(unknown)
         })
     };
@@ -92,13 +94,13 @@ pub fn set(add: &[String], drop: &[String]) -> Result<u64, String> {
     Ok((base | bits(add)?) & !bits(drop)?)
 }
 
-/// Whether a set has the capability of that name.
+/// Returns whether `set` contains the capability `name`.
 #[must_use]
 pub fn has(set: u64, name: &str) -> bool {
     bit(name).is_some_and(|bit| set >> bit & 1 == 1)
 }
 
-/// The highest capability that this kernel knows.
+/// Returns the highest capability number that the kernel supports.
 pub(crate) fn last() -> u32 {
     let read = std::fs::read_to_string("/proc/sys/kernel/cap_last_cap");
     read.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(NAMES.len() as u32 - 1)

@@ -1,5 +1,5 @@
-//! A further process in the container: forked by the shim, it enters the container's namespaces
-//! and cgroups, forks the command, and carries its streams until it ends or its time is up.
+//! Runs an exec. A fork of the shim joins the container's namespaces and cgroups, forks the
+//! command, and relays its streams until it exits or times out.
 
 use std::fs;
 use std::io::Write;
@@ -24,18 +24,18 @@ use crate::rootfs::root_dir::{Procfs, Root};
 use crate::shim_protocol;
 use crate::sys::{self, End, Forked, Process, Successor};
 
-/// Output is returned as JSON in one frame.
+/// Maximum bytes of collected output, which must fit in one JSON frame.
 const MAX_COLLECTED: usize = 128 << 10;
-/// Bytes that a pipe can be made to hold (pipe(7), fs.pipe-max-size).
+/// Maximum pipe capacity in bytes (pipe(7), fs.pipe-max-size).
 const LARGEST_PIPE: usize = 1 << 20;
 
-/// The container's namespaces that this process is in while it makes the command.
+/// The container's namespaces that this process joins while it starts the command.
 const ENTERED: CloneFlags = CloneFlags::CLONE_NEWNS
     .union(CloneFlags::CLONE_NEWUTS)
     .union(CloneFlags::CLONE_NEWIPC)
     .union(CloneFlags::CLONE_NEWNET);
 
-/// Never returns: this process is a fork of the shim, made for one exec.
+/// Handles one exec request in a fork of the shim, then exits.
 pub(super) fn run(
     settings: &Settings,
     init: &Process,
@@ -45,7 +45,7 @@ pub(super) fn run(
     sys::set_name(c"shoal-exec");
     sys::set_command_line("exec");
     let outcome = exec(settings, init, &mut connection, payload);
-    // A client that went away wants no answer.
+    // Ignore errors: the client may have disconnected.
     let _ = match outcome {
         Ok(None) => Ok(()),
         Ok(Some(result)) => match serde_json::to_vec(&result) {
@@ -63,7 +63,7 @@ pub(super) fn run(
     sys::exit_now(0)
 }
 
-/// The answer's kind: 126 and 127 for a command that can't be executed.
+/// An error response. `kind` is 126 or 127 if the command cannot be executed.
 struct Failure {
     kind: u8,
     message: String,
@@ -75,27 +75,28 @@ impl From<String> for Failure {
     }
 }
 
-/// What is to become the command.
+/// An exec whose command has not called `execve` yet.
 struct Starting {
-    /// Makes it ready, and then the command itself.
+    /// Intermediate process that prepares the environment and forks the command.
     helper: Process,
     command: Successor,
     streams: Streams,
-    /// What went wrong comes from here.
+    /// Pipe on which exec failures are reported.
     failure: OwnedFd,
 }
 
 impl Starting {
-    /// Waits for the helper's end; returns the command, unless it has failed before that was made.
+    /// Waits for the helper to exit. Returns the command's process, or `None` if the helper failed
+    /// before forking it.
     fn command(&self) -> Result<Option<Process>, String> {
         let found = sys::wait(self.helper.pid()).and_then(|_| {
             let pid = self.command.pid();
             pid.map(Process::child).transpose()
         });
-        found.map_err(|error| format!("find the command: {error}"))
+        found.map_err(|error| format!("cannot find the exec process: {error}"))
     }
 
-    /// Ends it, whoever it is by now.
+    /// Kills the helper and, if it has been forked, the command.
     fn end(&self) {
         let _ = self.helper.signal(libc::SIGKILL);
         if let Ok(Some(command)) = self.command() {
@@ -105,15 +106,16 @@ impl Starting {
     }
 }
 
-/// The command, and what it is held by.
+/// A running exec process and its streams.
 struct Running {
     process: Process,
     streams: Streams,
-    /// Can be read when a child has ended.
+    /// A signalfd for SIGCHLD.
     signals: OwnedFd,
 }
 
-/// Reaps all that has ended, as [`sys::wait_among_all`] does; returns how the command has, if it is among them.
+/// Reaps terminated children, like [`sys::wait_among_all`]. Returns the command's status if it was
+/// among them.
 fn reap(command: &Process, signals: &OwnedFd) -> Option<End> {
     wait_for_signals(signals);
     let mut ended = std::iter::from_fn(|| sys::reap().ok().flatten());
@@ -127,27 +129,31 @@ fn exec(
     payload: &[u8],
 ) -> Result<Option<ExecResult>, Failure> {
     let begun = Instant::now();
-    let request: ExecRequest =
-        serde_json::from_slice(payload).map_err(|error| format!("exec request: {error}"))?;
+    let request: ExecRequest = serde_json::from_slice(payload)
+        .map_err(|error| format!("invalid exec request: {error}"))?;
     let limit = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms));
     let until = limit.and_then(|limit| begun.checked_add(limit));
     let plan = Plan::read(&settings.dir)?;
     let own = Root::own().and_then(|host| host.procfs()).map_err(|error| error.to_string())?;
     let container = enter(settings, init, &plan)?;
     let starting = start(&container, &plan, &request, own)?;
-    // Empty when the exec succeeded: the pipe closed with it.
+    // An empty report means success, because the pipe is close-on-exec.
     let Some(failed) = read_until(&starting.failure, until.unwrap_or(begun + PATIENCE)) else {
         starting.end();
         if request.mode == ExecMode::Collect && until.is_some() {
             let exit_code = 128 + libc::SIGKILL;
             return Ok(Some(ExecResult { exit_code, output: Vec::new(), timed_out: true }));
         }
-        return Err("the container has kept the command from starting".to_owned().into());
+        return Err(
+            "timed out starting the command: a process in the container may have stopped it"
+                .to_owned()
+                .into(),
+        );
     };
     let command = starting.command()?;
     if let Some(ExecFailure { code, message }) = exec_status::failure(&failed) {
         if let Some(command) = command {
-            // It ends by itself, unless this was said in its name.
+            // The command exits on its own unless the report was forged.
             kill(&command);
             let _ = sys::wait_among_all(command.pid());
         }
@@ -158,17 +164,17 @@ fn exec(
         return Err(Failure { kind: code, message });
     }
     let Some(process) = command else {
-        return Err("the command was killed before it was one".to_owned().into());
+        return Err("the exec process was killed before the command started".to_owned().into());
     };
-    // The shim has blocked it: one that came before is still there.
-    let signals =
-        sys::signal_fd(&[libc::SIGCHLD]).map_err(|error| format!("hear of its end: {error}"))?;
+    // The shim blocks SIGCHLD, so an earlier signal is still pending.
+    let signals = sys::signal_fd(&[libc::SIGCHLD])
+        .map_err(|error| format!("cannot create a signalfd for SIGCHLD: {error}"))?;
     let running = Running { process, streams: starting.streams, signals };
     match request.mode {
         ExecMode::Collect => collect(running, &request, until).map(Some).map_err(Failure::from),
         ExecMode::Attach | ExecMode::Detach => {
             let pid = running.process.pid().to_string();
-            // The client may be gone already: the command runs all the same.
+            // The command runs even if the client has disconnected.
             let _ = shim_protocol::reply(connection, shim_protocol::OK, pid.as_bytes()).and_then(
                 |()| {
                     sys::send_descriptor(
@@ -182,8 +188,9 @@ fn exec(
                 ExecMode::Attach => connection.try_clone().ok(),
                 ExecMode::Collect | ExecMode::Detach => None,
             };
-            // A client that does not read keeps this process beyond the container's end, and must not keep its mounts.
-            // Where the shim has gone, the parent is the host's first process.
+            // Return to the host's namespaces. A stalled client can keep this process alive after
+            // the container exits, which must not pin its mounts. If the shim has exited, the
+            // parent is the host's init.
             let parent = Process::find(nix::unistd::getppid().as_raw());
             let _ = parent.map(|parent| setns(&parent, ENTERED));
             carry(running, &request, client)?;
@@ -204,13 +211,13 @@ fn start(
     let Pipes { inner, mut outer } = Pipes::new(settings)?;
     let terminal = match request.terminal {
         true => {
-            let root = Root::own().map_err(|error| format!("open the root: {error}"))?;
+            let root = Root::own().map_err(|error| format!("cannot open the rootfs: {error}"))?;
             Some(terminal::open(&root, request.size)?)
         }
         false => None,
     };
     let cgroup = container.cgroup.as_ref().map(AsFd::as_fd);
-    let say = |error: std::io::Error| format!("no process for the exec: {error}");
+    let say = |error: std::io::Error| format!("cannot fork the exec process: {error}");
     let command = Successor::expect().map_err(say)?;
     let Forked::Parent(helper) = sys::clone3(0, cgroup).map_err(say)? else {
         drop((outer, failure));
@@ -226,8 +233,9 @@ fn start(
             None => inner.take_over(),
         }
         let prepare = || {
-            // The command is born in its group, to all of which it can send signals from any pid namespace.
-            nix::unistd::setsid().map_err(|error| format!("new session: {error}"))?;
+            // Start a new session. The command inherits this process group and could signal all of
+            // it from any PID namespace.
+            nix::unistd::setsid().map_err(|error| format!("cannot create a session: {error}"))?;
             process::announce(plan, &own)?;
             container.leave_the_host(&failure_in)?;
             let prepared = process::prepare_exec(plan, request, container.root)?;
@@ -258,20 +266,21 @@ fn fail(report: OwnedFd, failure: &ExecFailure) -> ! {
     sys::exit_now(failure.code.into())
 }
 
-/// A container that this process is in, but for what only the command enters.
+/// Handles for the namespaces and cgroup that only the command joins.
 struct Entered {
-    /// Its namespaces of these kinds; that of users where it has its own.
+    /// The container's cgroup namespace.
     cgroups: fs::File,
     pids: fs::File,
     users: Option<fs::File>,
-    /// Its group in the v2 hierarchy.
+    /// The container's v2 cgroup.
     cgroup: Option<fs::File>,
-    /// Device and inode of the root that it began with.
+    /// Device and inode of the container's original rootfs.
     root: Option<(u64, u64)>,
 }
 
-/// Joins the container's v1 groups, then its namespaces but for those that are entered for good. Each by its file: a handle
-/// of the first process leads to none once its first thread has ended.
+/// Joins the container's v1 cgroups and its UTS, IPC, network and mount namespaces, and opens the
+/// rest. Uses namespace files, because a pidfd has no namespaces once init's main thread has
+/// exited.
 fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, String> {
     settings.enter_v1_groups()?;
     let cgroup = settings.open_cgroup_of(init.pid())?;
@@ -282,50 +291,50 @@ fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, St
         let users = plan.ids.map(|_| open("user")).transpose()?;
         let entered = Entered { cgroups: open("cgroup")?, pids: open("pid")?, users, cgroup, root };
         let mounts = open("mnt")?;
-        // Any user may have arranged those, and would say who the command is and what it runs.
+        // An unprivileged user could have arranged these mounts to control the command's identity
+        // and binary.
         if plan.ids.is_none() && !sys::is_of_own_users(&mounts)? {
             return Err(std::io::Error::other(
-                "its first process has moved to mounts of a user namespace that it has made; \
-                 with --init that is not the first",
+                "the container's PID 1 has moved to a mount namespace in a nested user \
+                 namespace; run the container with --init",
             ));
         }
         let now = [open("uts")?, open("ipc")?, open("net")?, mounts];
-        // Its number has not been another's meanwhile.
+        // Verify that init's PID was not reused while the files were opened.
         init.signal(0)?;
         now.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;
         Ok(entered)
     };
-    enter().map_err(|error: std::io::Error| format!("enter the container: {error}"))
+    enter().map_err(|error: std::io::Error| format!("cannot enter the container: {error}"))
 }
 
 impl Entered {
-    /// Enters the cgroup namespace, in which the shim's own group, where the command comes from, is
-    /// out of sight. Nothing of the host's stays open: from here on paths of the container's are
-    /// walked (CVE-2024-21626).
+    /// Enters the cgroup namespace, which hides the shim's cgroup, and closes all host descriptors
+    /// before any container path is resolved (CVE-2024-21626).
     fn leave_the_host(&self, report: &OwnedFd) -> Result<(), String> {
         setns(&self.cgroups, CloneFlags::CLONE_NEWCGROUP)
-            .map_err(|error| format!("enter the container's cgroup namespace: {error}"))?;
+            .map_err(|error| format!("cannot enter the container's cgroup namespace: {error}"))?;
         let users = self.users.as_ref().unwrap_or(&self.pids);
         sys::close_others(&[self.pids.as_fd(), users.as_fd(), report.as_fd()])
-            .map_err(|error| format!("close what is the host's: {error}"))
+            .map_err(|error| format!("cannot close host file descriptors: {error}"))
     }
 
-    /// Enters the pid namespace, in which its children are born, and the user namespace, in which it has no more
-    /// rights than the container.
+    /// Enters the PID namespace for future children, then the user namespace, which drops all
+    /// privileges beyond the container's.
     fn enter_for_good(&self) -> Result<(), String> {
         setns(&self.pids, CloneFlags::CLONE_NEWPID)
-            .map_err(|error| format!("enter the container's pid namespace: {error}"))?;
+            .map_err(|error| format!("cannot enter the container's pid namespace: {error}"))?;
         self.users.as_ref().map_or(Ok(()), |users| enter_user_namespace(users.as_fd()))
     }
 }
 
-/// It and its children, which share its session once it has one. It may have ended just now.
+/// Kills the command and its process group, ignoring errors if it has already exited.
 fn kill(command: &Process) {
     let _ = command.signal_group(libc::SIGKILL);
     let _ = command.signal(libc::SIGKILL);
 }
 
-/// Until the command ends; what it leaves running in the background is not waited for.
+/// Collects output until the command exits. Does not wait for its background processes.
 fn collect(
     running: Running,
     request: &ExecRequest,
@@ -334,7 +343,8 @@ fn collect(
     let room = request.max_output.min(MAX_COLLECTED);
     let mut output = running.streams.output;
     for pipe in output.iter().flatten() {
-        // The container can read there too, and take what this was woken for.
+        // Use non-blocking reads, because the container can also read the pipe and consume the data
+        // after `poll`.
         fcntl(pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| error.to_string())?;
     }
     let mut kept = Vec::new();
@@ -371,9 +381,10 @@ fn collect(
             break end;
         }
     };
-    // What it wrote last. Its children may hold the pipes: only what is there now is taken.
+    // Drain only the output that is already buffered, since child processes may keep the pipes
+    // open.
     for fd in &mut output {
-        // They may also go on to fill them.
+        // Bound the loop, because they may also keep writing.
         for _ in 0..LARGEST_PIPE / 4096 {
             if !fd.as_ref().is_some_and(is_ready) {
                 break;
@@ -402,7 +413,7 @@ fn take(fd: &mut Option<OwnedFd>, kept: &mut Vec<u8>, room: usize) {
     }
 }
 
-/// Carries the streams until the command ends, with or without its client.
+/// Relays the streams until the command exits, whether or not a client is attached.
 fn carry(
     running: Running,
     request: &ExecRequest,

@@ -1,7 +1,8 @@
-//! Git repositories that ADD and contexts name.
+//! Clones Git repositories for ADD and build contexts.
 //!
-//! A repository is somebody else's, and git does much by what is in one. So it runs as nobody, in a folder that has
-//! nothing else in it, without hooks and without what the host's configuration says, and connects by a [`Gate`].
+//! Repositories are untrusted, and their contents influence what Git does. Git therefore runs as an
+//! unprivileged user in an empty directory, without hooks or host configuration, and connects
+//! through a [`Gate`].
 
 use std::fs;
 use std::io::{self, Read};
@@ -26,34 +27,36 @@ use crate::layer::has_room;
 use crate::registry::Reach;
 use crate::store::Inner;
 
-/// Of what git says: its server has a part in that, and may go on without end.
+/// Maximum bytes of Git's stderr to keep. The server can produce unlimited output.
 const MOST_SAID: u64 = 64 << 10;
-/// With 2 GiB for each of its processes: a few trees that name each other mean millions of files.
+/// Shell wrapper that limits each Git process to 2 GiB. In a "Git bomb", a few nested trees expand
+/// to millions of files.
 const GIT: &str = r#"ulimit -d 2097152 2>/dev/null
 command -v git >/dev/null && exec git "$@"
-echo "this host has no git; install it" >&2; exit 1"#;
+echo "git not found on this host; install it" >&2; exit 1"#;
 const LOOK_AT_DISK: Duration = Duration::from_millis(100);
 
-/// A git repository, as people write it.
+/// A parsed Git repository URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::build) struct Repository {
     remote: String,
-    /// A branch, a tag or a commit; empty: the usual branch.
+    /// The branch, tag or commit. Empty for the default branch.
     pub(in crate::build) reference: String,
-    /// In it; empty: all.
+    /// The subdirectory to use. Empty for the repository root.
     folder: String,
-    /// The beginning of the commit that it has to be; empty: any.
+    /// The expected commit hash or a prefix of it. Empty to accept any commit.
     pub(in crate::build) commit: String,
-    /// With its history.
+    /// Whether to keep the `.git` directory.
     keeps_git: bool,
-    /// With the repositories that it has as parts.
+    /// Whether to fetch submodules.
     has_parts: bool,
-    /// What is wrong with what its address asks for.
+    /// An error in the URL's query string, reported when cloning.
     wrong: Option<String>,
 }
 
 impl Repository {
-    /// Reads `https://….git#REFERENCE:FOLDER`, `git@HOST:PATH` and the like; none for other addresses.
+    /// Parses URLs such as `https://….git#REF:DIR` and `git@HOST:PATH`. Returns `None` if `text` is
+    /// not a Git URL.
     pub(in crate::build) fn parse(text: &str) -> Option<Self> {
         let remote = text.split(['#', '?']).next().unwrap_or_default();
         let is_web = remote.starts_with("http://") || remote.starts_with("https://");
@@ -64,7 +67,7 @@ impl Repository {
         if is_git { Self::at(text) } else { None }
     }
 
-    /// The same for a context, which nothing else can be when it begins so.
+    /// Parses a build context URL, also accepting the `github.com/…` shorthand.
     pub(in crate::build) fn of_context(text: &str) -> Option<Self> {
         match text.starts_with("github.com/") {
             true => Self::at(&format!("https://{text}")),
@@ -72,7 +75,8 @@ impl Repository {
         }
     }
 
-    /// What is asked for stands behind a `#` or a `?` (docs.docker.com, "Build context", "URL queries").
+    /// Parses the options in the URL's fragment and query (docs.docker.com, "Build context", "URL
+    /// queries").
     fn at(text: &str) -> Option<Self> {
         let (address, fragment) = text.split_once('#').unwrap_or((text, ""));
         let (remote, query) = address.split_once('?').unwrap_or((address, ""));
@@ -96,11 +100,11 @@ impl Repository {
         if own.reference.is_empty() {
             own.reference.clone_from(&own.commit);
         }
-        // What begins with a dash would be an option.
+        // Git would treat a ref that starts with a dash as an option.
         (!own.reference.starts_with('-')).then_some(own)
     }
 
-    /// Takes a part of its address's query. What can be said in several ways is said once.
+    /// Applies a query parameter. Fails if it is unknown or conflicts with an earlier value.
     fn ask(&mut self, name: &str, value: String) -> Result<(), String> {
         let (field, value) = match name {
             "ref" => (&mut self.reference, value),
@@ -119,27 +123,32 @@ impl Repository {
             _ => {
                 let known = "ref, branch, tag, commit, subdir, keep-git-dir and submodules";
                 let name = excerpt(name);
-                return Err(format!("its address can't ask for {name}: there are {known}"));
+                return Err(format!(
+                    "unknown query parameter {name} in Git URL; valid values: {known}"
+                ));
             }
         };
         let old = std::mem::replace(field, value);
         if old.is_empty() || old == *field {
             return Ok(());
         }
-        Err(format!("its address asks for {} as well as {}", excerpt(&old), excerpt(field)))
+        Err(format!("conflicting values in Git URL: {} and {}", excerpt(&old), excerpt(field)))
     }
 
-    /// What git is told to fetch, and by which login. By HTTP it goes through a [`Gate`]. Elsewhere it goes by itself,
-    /// and so only where it may: the address takes the place of a name, which could have another by then. Ssh needs the
-    /// name, to know the host's key.
+    /// Returns the URL to fetch and any credentials removed from it.
+    ///
+    /// HTTP goes through a [`Gate`]. Other protocols connect directly, so their host is checked
+    /// here. For `git://`, the host is replaced with its IP address to prevent DNS rebinding. SSH
+    /// keeps the name for host key verification.
     async fn remote(&self, reach: &Reach) -> io::Result<(String, Option<Login>)> {
         if self.remote.starts_with("http") {
             let mut url = Url::parse(&self.remote).map_err(io::Error::other)?;
-            // It becomes a part of a setting's name, which git takes to end at a `=`.
+            // The host becomes part of a config key, where a `=` would allow config injection.
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
             if url.domain().is_some_and(|name| !name.bytes().all(is_plain)) {
                 return Err(io::Error::other(
-                    "its host's name has letters, digits, . - and _ alone",
+                    "invalid host name in Git URL: only letters, digits, '.', '-' and '_' are \
+                     allowed",
                 ));
             }
             let login = Login::take(&mut url);
@@ -149,25 +158,25 @@ impl Repository {
     }
 
     async fn elsewhere(&self, reach: &Reach) -> io::Result<String> {
-        // Git decodes it before it looks for the host.
+        // Git percent-decodes the URL before extracting the host.
         if self.remote.contains('%') {
-            return Err(io::Error::other("the address of a git:// or ssh repository has no %"));
+            return Err(io::Error::other("a git:// or SSH URL must not contain %"));
         }
         let url = match self.remote.strip_prefix("git@") {
             Some(rest) => format!("ssh://git@{}", rest.replacen(':', "/", 1)),
             None => self.remote.clone(),
         };
         let mut url = Url::parse(&url).map_err(io::Error::other)?;
-        // And takes what is in brackets for the host, wherever that stands.
+        // Git also treats bracketed text anywhere in the URL as the host.
         let own = usize::from(url.host_str().is_some_and(|host| host.starts_with('[')));
         if self.remote.matches('[').count() > own {
-            return Err(io::Error::other("the address of a repository has a [ only before a host"));
+            return Err(io::Error::other("a Git URL may contain [ only at the start of the host"));
         }
         let found = reach.find(url.host_str().unwrap_or_default()).await?;
         match found.first() {
             Some(address) if self.remote.starts_with("git://") => {
                 let set = url.set_ip_host(address.ip());
-                set.map_err(|()| io::Error::other("it names no host"))?;
+                set.map_err(|()| io::Error::other("Git URL has no host"))?;
                 Ok(url.into())
             }
             _ => Ok(self.remote.clone()),
@@ -175,17 +184,17 @@ impl Repository {
     }
 }
 
-/// A login that an address has in it. Whoever is on this host sees what programs are called with, so git gets it as
-/// variables.
+/// Credentials taken from a URL. They are passed to Git in environment variables because local
+/// users can read command lines.
 struct Login {
-    /// The address of the server, without it.
+    /// The server's origin, without credentials.
     server: String,
     user: String,
     password: String,
 }
 
 impl Login {
-    /// Tells git (gitcredentials(7)) what the variables say.
+    /// A credential helper that reads the environment variables (gitcredentials(7)).
     const HELPER: &str = "!f() { test \"$1\" = get && printf 'username=%s\\npassword=%s\\n' \"$LOGIN_USER\" \
                           \"$LOGIN_PASSWORD\"; }; f";
 
@@ -195,13 +204,13 @@ impl Login {
         if user.is_empty() && password.is_empty() {
             return None;
         }
-        // An address of HTTP can have both.
+        // These calls cannot fail for HTTP URLs.
         let _ = (url.set_username(""), url.set_password(None));
         Some(Self { server: url.origin().ascii_serialization(), user, password })
     }
 }
 
-/// Git at work.
+/// The sandbox in which Git commands run.
 struct Git {
     workshop: Workshop,
     gate: Gate,
@@ -214,7 +223,8 @@ impl Git {
         command.args(["-c", GIT, "git"]);
         command.args(["-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false"]);
         command.args(["-c", "protocol.allow=never"]);
-        // Only the remote was looked at: parts that a repository has elsewhere come through the gate.
+        // Only the main remote has been checked, so submodules must use HTTP and go through the
+        // proxy.
         let protocols: &[&str] = match args {
             ["fetch", ..] => &["http", "https", "ssh", "git"],
             _ => &["http", "https"],
@@ -231,13 +241,15 @@ impl Git {
         if let Some(Login { user, password, .. }) = &self.login {
             command.env("LOGIN_USER", user).env("LOGIN_PASSWORD", password);
         }
-        // Not the repository's folder: git before 2.32 knows no GIT_CONFIG_GLOBAL, and would obey a .gitconfig there.
+        // HOME must not be the checkout: Git before 2.32 ignores GIT_CONFIG_GLOBAL and would load
+        // its .gitconfig.
         command.env("HOME", "/nonexistent").env("GIT_TERMINAL_PROMPT", "0").env("LC_ALL", "C");
         command.env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
         command.env("GIT_SSH_COMMAND", "ssh -o BatchMode=yes -o StrictHostKeyChecking=yes");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut git = self.workshop.spawn(command.kill_on_drop(true))?;
-        // It is the first to go when the host has no memory left, not the last as the agent is. It may have ended already.
+        // Make Git the first OOM victim instead of inheriting the agent's protection. It may
+        // already have exited.
         let _ = git.id().map(|pid| fs::write(format!("/proc/{pid}/oom_score_adj"), "1000"));
         let ended = async {
             let said = match git.stderr.take() {
@@ -259,7 +271,7 @@ impl Git {
         }
     }
 
-    /// Runs what fetches, without history where the server can leave that out: one of plain files can't.
+    /// Runs a fetch with `--depth 1`, falling back to a full fetch for dumb HTTP servers.
     async fn run_shallow(&self, args: &[&str], further: &[&str]) -> io::Result<()> {
         match self.run(&[args, &["--depth", "1"], further].concat()).await {
             Err(error) if error.to_string().contains("does not support shallow") => {
@@ -270,17 +282,20 @@ impl Git {
     }
 }
 
-/// Returns when a folder's disk has no more than what is to stay free.
+/// Waits until free space on the filesystem of `folder` drops below the reserve.
 async fn until_full(folder: &Path) -> io::Error {
     loop {
         tokio::time::sleep(LOOK_AT_DISK).await;
         if rustix::fs::statvfs(folder).is_ok_and(|disk| !has_room(&disk)) {
-            return io::Error::other("no space left for the repository on the images' disk");
+            return io::Error::other(
+                "no space left for the Git repository on the image store's disk",
+            );
         }
     }
 }
 
-/// What a program says first. The rest is passed over, so that it goes on.
+/// Returns the start of a process's output and discards the rest so that the process does not
+/// block.
 async fn beginning(mut words: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
     let mut said = Vec::new();
     (&mut words).take(MOST_SAID).read_to_end(&mut said).await?;
@@ -288,7 +303,8 @@ async fn beginning(mut words: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
     Ok(said)
 }
 
-/// The commit that is checked out. The folder is nobody's, who may have put a link to a file of root's there.
+/// Reads the checked-out commit without following symlinks, because the unprivileged Git user could
+/// point HEAD at a root-only file.
 fn head(workshop: &Path) -> io::Result<String> {
     const LONGEST: u64 = 128;
     let plain = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
@@ -296,7 +312,7 @@ fn head(workshop: &Path) -> io::Result<String> {
     io::read_to_string(file.ok_or(io::ErrorKind::InvalidData)?.take(LONGEST))
 }
 
-/// The files of a repository; with its history in `.git` only where that is asked for.
+/// Clones a repository as a build context. The `.git` directory is kept only on request.
 pub(in crate::build) async fn clone(
     store: &Inner,
     repository: &Repository,
@@ -315,7 +331,7 @@ pub(in crate::build) async fn clone(
     let fetched = git.run_shallow(&["fetch", "-q"], &["--", &remote, wanted]).await;
     match fetched {
         Ok(()) => git.run(&["checkout", "-q", "FETCH_HEAD"]).await?,
-        // Not every server gives a commit by its number alone.
+        // Some servers do not allow fetching a commit by hash.
         Err(_) if wanted.len() >= 7 && wanted.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
             let all = "+refs/*:refs/remotes/origin/*";
             git.run(&["fetch", "-q", "--", &remote, all]).await?;
@@ -327,11 +343,11 @@ pub(in crate::build) async fn clone(
         let own = head(git.workshop.path())?;
         if !own.starts_with(&commit.to_ascii_lowercase()) {
             let own = excerpt(own.trim());
-            return Err(io::Error::other(format!("it is at commit {own}: want {commit}")));
+            return Err(io::Error::other(format!("commit mismatch: expected {commit}, got {own}")));
         }
     }
     if repository.has_parts && git.workshop.path().join(".gitmodules").exists() {
-        // Their addresses may be relative to this one.
+        // Submodule URLs may be relative to the origin.
         git.run(&["config", "remote.origin.url", &remote]).await?;
         git.run_shallow(&["submodule", "-q", "update", "--checkout", "--init", "--recursive"], &[])
             .await?;
@@ -343,7 +359,7 @@ pub(in crate::build) async fn clone(
     let top = Folder::at(workshop.path())?;
     let folder = match folder.trim_matches('/') {
         "" => top,
-        // No link of the repository's leads out of it.
+        // Do not follow symlinks, which could escape the checkout.
         folder => top.plain(Path::new(folder))?,
     };
     Ok(Opened::of(folder, Some(Arc::new(workshop))))
@@ -355,7 +371,7 @@ mod tests {
     use crate::build::source::fetch::is_address;
 
     #[tokio::test]
-    async fn a_hosts_name_sets_nothing_for_git() {
+    async fn host_name_cannot_inject_git_config() {
         let repository = Repository::parse("http://u:p@a.helper=!sh;.example/a.git").unwrap();
         let error =
             repository.remote(&Reach::of_strangers(Arc::new(|_| false))).await.err().unwrap();
@@ -363,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_read_through_no_link() {
+    fn head_is_not_read_through_symlink() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
         fs::create_dir(at(".git")).unwrap();
@@ -375,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn repositories_are_told_from_files() {
+    fn parses_git_urls_and_rejects_others() {
         let read = |text: &str| {
             let Repository { remote, reference, folder, .. } = Repository::parse(text)?;
             Some((remote, reference, folder))
@@ -406,14 +422,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_says_much_is_heard_to_its_end_and_not_remembered() {
+    async fn long_stderr_is_drained_and_truncated() {
         let mut words = tokio::io::repeat(b'x').take(3 * MOST_SAID);
         assert_eq!(beginning(&mut words).await.unwrap().len() as u64, MOST_SAID);
         assert_eq!(words.limit(), 0);
     }
 
     #[tokio::test]
-    async fn no_repository_is_this_nodes() {
+    async fn rejects_remotes_on_local_host() {
         let reach = Reach::of_strangers(Arc::new(|_| false));
         for near in [
             "git://127.0.0.1/app",
@@ -435,14 +451,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_login_is_in_no_address_that_git_is_called_with() {
+    async fn credentials_stay_off_command_line() {
         let reach = Reach::of_strangers(Arc::new(|_| false));
         let repository = Repository::parse("https://ann:p%40ss@git.lan:8443/app.git#v1").unwrap();
         let (remote, login) = repository.remote(&reach).await.unwrap();
         assert_eq!(remote, "https://git.lan:8443/app.git");
         let Login { server, user, password } = login.unwrap();
         assert_eq!((&*server, &*user, &*password), ("https://git.lan:8443", "ann", "p@ss"));
-        // What git itself makes of the helper.
+        // Run the helper the way Git would.
         let mut ask = std::process::Command::new("sh");
         ask.args(["-c", &format!("{} get", &Login::HELPER[1..])]);
         ask.env("LOGIN_USER", user).env("LOGIN_PASSWORD", password);

@@ -1,6 +1,7 @@
-//! Git's way out. Servers send it on, and repositories name others as their parts: so it connects by a SOCKS proxy (RFC
-//! 1928) on this node's loopback, which looks at each address itself. Everybody on the node comes to that port, and behind it
-//! may be the operator's proxy, which takes the agent for who it is: only who has the gate's own login is let through.
+//! A loopback SOCKS5 proxy (RFC 1928) that protects Git from SSRF. Redirects and submodules can
+//! point anywhere, so the proxy checks every destination. It requires random credentials, because
+//! any local process can reach the port and could otherwise use the operator's upstream proxy with
+//! the agent's identity.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,27 +20,28 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::registry::Reach;
 
-/// Connections that have not shown the login yet. For one more the oldest goes: git shows it at once.
+/// Maximum number of unauthenticated connections. The oldest is dropped when the limit is reached,
+/// which is safe because Git authenticates immediately.
 const MOST_STRANGERS: usize = 64;
-/// Before the next connection is taken when one could not be, as for want of descriptors.
+/// Delay after a failed accept, for example when descriptors are exhausted.
 const AFTER_ERROR: Duration = Duration::from_millis(100);
 
 const VERSION: u8 = 5;
-/// The one command that there is here.
+/// The only supported SOCKS command.
 const CONNECT: u8 = 1;
-/// Answers (RFC 1928, 6).
+/// Reply codes (RFC 1928, section 6).
 const DONE: u8 = 0;
 const FAILED: u8 = 1;
-/// How a client says who it is: by name and password (RFC 1929), whose exchange has a version of its own. Or it can't.
+/// The username/password authentication method (RFC 1929).
 const BY_PASSWORD: u8 = 2;
 const LOGIN_VERSION: u8 = 1;
 const NO_WAY: u8 = 0xff;
-/// For a server to be reached.
+/// Timeout for each handshake step and for connecting to a server.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Bytes that a proxy's answer has at the most.
+/// Maximum size in bytes of an upstream proxy's response header.
 const LONGEST: usize = 8 << 10;
 
-/// Open as long as this is there.
+/// A running proxy, which stops when dropped.
 pub(in crate::build) struct Gate {
     port: u16,
     way: Arc<Way>,
@@ -47,10 +49,10 @@ pub(in crate::build) struct Gate {
 }
 
 struct Way {
-    /// A name and a password that nobody else has heard of.
+    /// The randomly generated username and password.
     login: [String; 2],
     reach: Reach,
-    /// The operator's.
+    /// The upstream proxies configured by the operator.
     proxies: Matcher,
     refused: Mutex<Option<String>>,
 }
@@ -70,22 +72,25 @@ impl Gate {
         Ok(Self { port, way, _work: work })
     }
 
-    /// As `ALL_PROXY` has it (curl(1)); names are looked up by the proxy. Who knows it may pass.
+    /// Returns the proxy URL for `ALL_PROXY` (curl(1)), with DNS resolution by the proxy. The URL
+    /// contains the credentials.
     pub(in crate::build) fn url(&self) -> String {
         let [user, password] = &self.way.login;
         format!("socks5h://{user}:{password}@{}:{}", Ipv4Addr::LOCALHOST, self.port)
     }
 
-    /// Why the last connection was not made that was asked for: git can't tell.
+    /// Returns the reason for the most recent connection failure, which SOCKS cannot convey to Git.
     pub(in crate::build) fn refused(&self) -> Option<String> {
         self.way.refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// A word that can't be guessed, as an address may have it.
+/// Generates a random URL-safe token.
 fn word() -> io::Result<String> {
     let mut random = [0; 16];
-    SystemRandom::new().fill(&mut random).map_err(|_| io::Error::other("no random numbers"))?;
+    SystemRandom::new()
+        .fill(&mut random)
+        .map_err(|_| io::Error::other("cannot generate random bytes"))?;
     Ok(URL_SAFE_NO_PAD.encode(random))
 }
 
@@ -99,7 +104,7 @@ async fn serve(listener: TcpListener, way: Arc<Way>) {
             Some(greeted) = greetings.join_next() => {
                 if let Ok(Some(client)) = greeted {
                     let way = Arc::clone(&way);
-                    // How a connection ends is for its two ends to tell.
+                    // The client and server report their own connection errors.
                     connections.spawn(async move { way.pass(client).await.ok() });
                 }
             }
@@ -113,7 +118,7 @@ async fn serve(listener: TcpListener, way: Arc<Way>) {
                 }
                 let way = Arc::clone(&way);
                 strangers.push_back(greetings.spawn(async move {
-                    // Who says nothing is none that was waited for.
+                    // Drop clients that do not authenticate in time.
                     let admitted = tokio::time::timeout(PATIENCE, way.admit(&mut client)).await;
                     matches!(admitted, Ok(Ok(()))).then_some(client)
                 }));
@@ -126,7 +131,7 @@ impl Way {
     async fn pass(&self, mut client: TcpStream) -> io::Result<()> {
         let (host, port) = tokio::time::timeout(PATIENCE, wanted(&mut client)).await??;
         let connected = tokio::time::timeout(PATIENCE, self.connect(&host, port)).await;
-        match connected.unwrap_or_else(|_| Err(format!("{host} does not answer"))) {
+        match connected.unwrap_or_else(|_| Err(format!("timed out connecting to {host}"))) {
             Ok(mut server) => {
                 client.write_all(&answer(DONE)).await?;
                 copy_bidirectional(&mut client, &mut server).await.map(drop)
@@ -138,7 +143,7 @@ impl Way {
         }
     }
 
-    /// Lets nobody but git go on (RFC 1928, 3; RFC 1929).
+    /// Authenticates a client (RFC 1928, section 3; RFC 1929).
     async fn admit(&self, client: &mut TcpStream) -> io::Result<()> {
         let _version = client.read_u8().await?;
         if !field(client).await?.contains(&BY_PASSWORD) {
@@ -162,7 +167,7 @@ impl Way {
         };
         let scheme = if port == 80 { "http" } else { "https" };
         let url = Uri::builder().scheme(scheme).authority(target.as_str()).path_and_query("/");
-        let url = url.build().map_err(|_| format!("{host:?} is no host"))?;
+        let url = url.build().map_err(|_| format!("invalid host {host:?}"))?;
         if let Some(proxy) = self.proxies.intercept(&url) {
             return tunnel(&proxy, &target).await;
         }
@@ -177,14 +182,14 @@ impl Way {
     }
 }
 
-/// Bytes behind their number.
+/// Reads a field with a one-byte length prefix.
 async fn field(client: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; usize::from(client.read_u8().await?)];
     client.read_exact(&mut bytes).await?;
     Ok(bytes)
 }
 
-/// Whom a client wants to talk to (RFC 1928, 4).
+/// Reads a CONNECT request and returns its host and port (RFC 1928, section 4).
 async fn wanted(client: &mut TcpStream) -> io::Result<(String, u16)> {
     let mut request = [0; 4];
     client.read_exact(&mut request).await?;
@@ -208,18 +213,18 @@ async fn wanted(client: &mut TcpStream) -> io::Result<(String, u16)> {
     Ok((host, client.read_u16().await?))
 }
 
-/// With no address that anybody would need.
+/// Builds a reply with an all-zero bound address.
 fn answer(code: u8) -> [u8; 10] {
     [VERSION, code, 0, 1, 0, 0, 0, 0, 0, 0]
 }
 
-/// A connection through the operator's proxy (RFC 9110, 9.3.6).
+/// Opens a CONNECT tunnel through the upstream proxy (RFC 9110, section 9.3.6).
 async fn tunnel(proxy: &Intercept, target: &str) -> Result<TcpStream, String> {
     let own = proxy.uri();
     let (Some("http"), Some(host)) = (own.scheme_str(), own.host()) else {
-        return Err("repositories come through a proxy at http://, and no other".to_owned());
+        return Err("only http:// proxies are supported for Git repositories".to_owned());
     };
-    let say = |error: io::Error| format!("the proxy {host}: {error}");
+    let say = |error: io::Error| format!("proxy {host}: {error}");
     let address = (host.trim_matches(['[', ']']), own.port_u16().unwrap_or(80));
     let mut server = TcpStream::connect(address).await.map_err(say)?;
     let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n").into_bytes();
@@ -234,11 +239,11 @@ async fn tunnel(proxy: &Intercept, target: &str) -> Result<TcpStream, String> {
     while !head.ends_with(b"\r\n\r\n") && head.len() < LONGEST {
         head.push(server.read_u8().await.map_err(say)?);
     }
-    // After `HTTP/1.1 `.
+    // The status code follows `HTTP/1.1 `.
     let status = String::from_utf8_lossy(head.get(9..12).unwrap_or_default()).into_owned();
     match status.as_str() {
         "200" => Ok(server),
-        _ => Err(format!("the proxy {host} makes no way to {target}: it answers {status}")),
+        _ => Err(format!("proxy {host} refused to connect to {target}: HTTP status {status}")),
     }
 }
 
@@ -246,7 +251,7 @@ async fn tunnel(proxy: &Intercept, target: &str) -> Result<TcpStream, String> {
 mod tests {
     use super::*;
 
-    /// Hears the end of a head before each thing that it says.
+    /// Starts a server that sends each of `words` after receiving an HTTP request header.
     async fn server(words: &'static [&'static str]) -> u16 {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -268,7 +273,7 @@ mod tests {
         Reach::of_strangers(Arc::new(|_| false))
     }
 
-    /// Shows a login, if any, by the ways that curl offers; returns the last answer.
+    /// Performs the SOCKS handshake as curl does and returns the last reply.
     async fn greet(gate: &Gate, login: Option<[&str; 2]>) -> (TcpStream, [u8; 2]) {
         let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, gate.port)).await.unwrap();
         let ways: &[u8] = if login.is_some() { &[VERSION, 2, 0, 2] } else { &[VERSION, 1, 0] };
@@ -288,7 +293,8 @@ mod tests {
         (client, answer)
     }
 
-    /// Asks for a host by its name; returns the answer's code and what the server says.
+    /// Sends a request to `host` through the proxy. Returns the SOCKS reply code and the server's
+    /// response.
     async fn ask(gate: &Gate, host: &str, port: u16) -> (u8, String) {
         let login = gate.way.login.each_ref().map(String::as_str);
         let (mut client, answer) = greet(gate, Some(login)).await;
@@ -308,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn git_reaches_others_and_not_this_node() {
+    async fn blocks_local_addresses_unless_allowed() {
         let port = server(&["hello"]).await;
         let none = || Matcher::builder().build();
         let open = Gate::with(Reach::new("127.0.0.1", Arc::new(|_| false)), none()).await.unwrap();
@@ -317,12 +323,12 @@ mod tests {
         for host in ["127.0.0.1", "localhost", "::1", "169.254.169.254", "2130706433"] {
             assert_eq!(ask(&gate, host, port).await.0, FAILED, "{host}");
             let why = gate.refused().unwrap();
-            assert!(why.contains("is this machine, on its own link"), "{host}: {why}");
+            assert!(why.contains("is this machine, a link-local address"), "{host}: {why}");
         }
     }
 
     #[tokio::test]
-    async fn an_operators_proxy_is_gone_through() {
+    async fn tunnels_through_upstream_proxy() {
         let port = server(&["HTTP/1.1 200 OK\r\n\r\n", "from there"]).await;
         let proxies = Matcher::builder().all(format!("http://ann:pw@127.0.0.1:{port}")).build();
         let gate = Gate::with(strangers(), proxies).await.unwrap();
@@ -331,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_says_nothing_holds_few_descriptors_and_keeps_git_from_nothing() {
+    async fn idle_connections_are_evicted_and_do_not_block_git() {
         let port = server(&["hello"]).await;
         let gate =
             Gate::with(Reach::new("127.0.0.1", Arc::new(|_| false)), Matcher::builder().build())
@@ -346,9 +352,9 @@ mod tests {
         assert_eq!(ask(&gate, "127.0.0.1", port).await, (DONE, "hello".to_owned()));
     }
 
-    /// Every login of the node comes to the port, and so does a container with the host's network.
+    /// Every local user and every host-network container can reach the port.
     #[tokio::test]
-    async fn nobody_but_git_goes_through() {
+    async fn rejects_clients_without_valid_credentials() {
         let port = server(&["HTTP/1.1 200 OK\r\n\r\n", "from there"]).await;
         let proxies = Matcher::builder().all(format!("http://ann:pw@127.0.0.1:{port}")).build();
         let gate = Gate::with(strangers(), proxies).await.unwrap();
@@ -360,7 +366,7 @@ mod tests {
         ] {
             let (mut client, answer) = greet(&gate, login).await;
             assert_eq!(answer, refusal);
-            assert_eq!(client.read(&mut [0]).await.unwrap(), 0, "it is over");
+            assert_eq!(client.read(&mut [0]).await.unwrap(), 0, "the connection should be closed");
         }
         assert!(gate.url().contains(&format!("{user}:{password}@")));
     }
