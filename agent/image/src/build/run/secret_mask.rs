@@ -41,11 +41,16 @@ impl Mask {
         let mut shown = Vec::with_capacity(self.waiting.len());
         let mut rest = &self.waiting[..];
         while !rest.is_empty() {
+            // Wait even if a shorter secret already matches: masking it now would expose the tail
+            // of the longer one.
+            let is_incomplete =
+                |secret: &Vec<u8>| secret.len() > rest.len() && secret.starts_with(rest);
+            if !is_all && self.secrets.iter().any(is_incomplete) {
+                break;
+            }
             if let Some(secret) = self.secrets.iter().find(|secret| rest.starts_with(secret)) {
                 shown.extend(MASK);
                 rest = &rest[secret.len()..];
-            } else if !is_all && self.secrets.iter().any(|secret| secret.starts_with(rest)) {
-                break;
             } else {
                 shown.push(rest[0]);
                 rest = &rest[1..];
@@ -75,6 +80,18 @@ mod tests {
                 "a ***! hunter, key: ***\n***.\n",
                 "{size}"
             );
+        }
+    }
+
+    #[test]
+    fn masks_secret_whose_prefix_is_another_secret() {
+        let text = b"token-tail token! token";
+        for size in 1..=text.len() {
+            let mut mask = Mask::new([&b"token"[..], b"token-tail"]);
+            let mut output: Vec<u8> =
+                text.chunks(size).flat_map(|chunk| mask.add(chunk.to_vec())).collect();
+            output.extend(mask.finish());
+            assert_eq!(String::from_utf8(output).unwrap(), "*** ***! ***", "chunk size {size}");
         }
     }
 }
