@@ -16,6 +16,28 @@ use crate::registry::RegistryError;
 use load::LoadError;
 use shoal_files::truncate::excerpt;
 
+/// An image index file that cannot be loaded.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum IndexError {
+    /// The file is not valid JSON or does not match the schema.
+    #[error("it is damaged: {0}")]
+    Malformed(#[source] Arc<serde_json::Error>),
+    /// The file has an unsupported format version.
+    #[error(
+        "it was written by another version of the agent (format {found}, expected {expected}); \
+         run that version instead"
+    )]
+    Version {
+        /// The version in the file.
+        found: u32,
+        /// The supported version.
+        expected: u32,
+    },
+    /// A name refers to an image that is not in the index.
+    #[error("it is damaged: a name refers to missing image {0}")]
+    MissingImage(Digest),
+}
+
 /// Why something about images did not work. Cheap to clone: tasks that wait for the same pull get
 /// the same error.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -74,7 +96,11 @@ pub enum ImageError {
     #[error("can't {action} {path}: {source}")]
     Io { action: &'static str, path: PathBuf, source: Arc<io::Error> },
     #[error("the image index {path} can't be used: {reason}; move it away to start with no images")]
-    Index { path: PathBuf, reason: String },
+    Index {
+        path: PathBuf,
+        #[source]
+        reason: IndexError,
+    },
     #[error(
         "{path} is damaged, and an image or a container needs it; move it away to lose that layer alone, and pull its image again"
     )]

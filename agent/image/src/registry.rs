@@ -33,4 +33,4 @@ pub(crate) use manifests::Fetched;
 pub(crate) use pool::Registries;
 pub(crate) use session::Session;
 pub(crate) use sources::Sources;
-pub(crate) use ssrf_guard::Reach;
+pub(crate) use ssrf_guard::{Near, Reach};

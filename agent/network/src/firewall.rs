@@ -35,14 +35,21 @@ impl fmt::Display for FirewallKind {
     }
 }
 
+/// A name that is not a [`FirewallKind`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown firewall {name:?}: expected nftables or iptables")]
+pub struct UnknownFirewall {
+    name: String,
+}
+
 impl FromStr for FirewallKind {
-    type Err = String;
+    type Err = UnknownFirewall;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "nftables" => Ok(Self::Nftables),
             "iptables" => Ok(Self::Iptables),
-            _ => Err(format!("unknown firewall {text:?}: expected nftables or iptables")),
+            _ => Err(UnknownFirewall { name: text.to_owned() }),
         }
     }
 }

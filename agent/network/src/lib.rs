@@ -18,7 +18,7 @@ mod proxy;
 pub use endpoint::antispoof::LoadClassifier;
 pub use engine::{ApplyReport, AttachRequest, Engine, EngineConfig, InterfaceSettings, TakenPort};
 pub use error::NetworkError;
-pub use firewall::FirewallKind;
+pub use firewall::{FirewallKind, UnknownFirewall};
 pub use model::desired::{
     Attachment, Container, Desired, Endpoint, Network, NetworkId, Overlay, Peer, PortMode,
     Protocol, PublishedPort, Service,

@@ -37,6 +37,7 @@ pub use error::ArchiveError;
 use input::Input;
 pub use mount_sources::Origins;
 
+use crate::error::{Context, SetupError};
 use crate::init::enter_user_namespace;
 use crate::init::masked_paths::hide;
 use crate::init::mounts::{bind, mount_overlay, mount_root};
@@ -258,8 +259,8 @@ fn run(
 ) -> Result<(), ArchiveError> {
     let written =
         origins.written().map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
-    let root =
-        enter(files, layer, *archive == Archive::Export).map_err(ArchiveError::Unreachable)?;
+    let root = enter(files, layer, *archive == Archive::Export)
+        .map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
     let root = View::of(root).with_written(written);
     match archive {
         Archive::Pack { path, follow } => pack::pack(&root, path, *follow, io::stdout().lock()),
@@ -273,13 +274,11 @@ fn run(
 }
 
 /// Chroots into the container's rootfs and opens it. `bare` excludes the container's mounts.
-fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
-    let say = |error: nix::Error| error.to_string();
-    let words = |error: io::Error| error.to_string();
+fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, SetupError> {
     // Prevent containers in the host PID namespace from inspecting this process.
-    sys::prctl(libc::PR_SET_DUMPABLE, 0).map_err(words)?;
+    sys::prctl(libc::PR_SET_DUMPABLE, 0)?;
     // Hold the layer lock until this process exits, even if the agent exits first.
-    std::mem::forget(upperdir_lock::share(layer).map_err(words)?);
+    std::mem::forget(upperdir_lock::share(layer)?);
     let mut kept = None;
     let mut user = None;
     match files {
@@ -290,61 +289,64 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, String> {
             let users = sys::namespace_of(pid, "user");
             let mounts = sys::namespace_of(pid, "mnt").ok().filter(|_| birth(*pid) == Some(*born));
             let Some(mounts) = mounts.filter(|found| inode(found).ok() == Some(*namespace)) else {
-                return Err("the container has just exited; try again".to_owned());
+                return Err(SetupError::ContainerExited);
             };
-            kept = opened.transpose().map_err(words)?;
+            kept = opened.transpose()?;
             let is_its = |root: &fs::File| {
                 root_identity.is_some() && identity(root.metadata()) == *root_identity
             };
             if !kept.as_ref().is_none_or(is_its) {
-                return Err("the container's shim has just exited".to_owned());
+                return Err(SetupError::ShimExited);
             }
             // The kernel may not support user namespaces.
             let own = sys::namespace_of("self", "user").and_then(|own| inode(&own)).ok();
             if own.is_some() {
-                user = Some(users.map_err(words)?).filter(|users| inode(users).ok() != own);
+                user = Some(users?).filter(|users| inode(users).ok() != own);
             }
-            setns(&mounts, CloneFlags::CLONE_NEWNS).map_err(say)?;
-            nix::unistd::chdir("/").map_err(say)?;
+            setns(&mounts, CloneFlags::CLONE_NEWNS)?;
+            nix::unistd::chdir("/")?;
         }
         Files::Stopped(files, at) => {
             user = mount_stopped(files, at, bare)?;
-            nix::unistd::chdir(at).map_err(say)?;
+            nix::unistd::chdir(at)?;
         }
     }
     // A file can be swapped for a device after it was checked. Opening a device has side effects,
     // and the container's device rules do not apply to this process, so remount everything `nodev`
     // in a private mount namespace.
     let none = None::<&str>;
-    unshare(CloneFlags::CLONE_NEWNS).map_err(say)?;
-    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).map_err(say)?;
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
     let tree = match (kept, bare) {
         (Some(kept), _) => kept.into(),
-        (None, true) => sys::clone_mount(Path::new("."), false).map_err(words)?,
+        (None, true) => sys::clone_mount(Path::new("."), false)?,
         // Use the attached tree: on a detached mount, a symlink with excess `..` components would
         // fail to resolve.
-        (None, false) => fs::File::open(".").map_err(words)?.into(),
+        (None, false) => fs::File::open(".")?.into(),
     };
-    sys::restrict_mount(tree.as_fd(), MsFlags::MS_NODEV, true).map_err(words)?;
-    nix::unistd::fchdir(tree.as_fd()).map_err(say)?;
-    nix::unistd::chroot(".").map_err(say)?;
-    nix::unistd::chdir("/").map_err(say)?;
+    sys::restrict_mount(tree.as_fd(), MsFlags::MS_NODEV, true)?;
+    nix::unistd::fchdir(tree.as_fd())?;
+    nix::unistd::chroot(".")?;
+    nix::unistd::chdir("/")?;
     // Create files with exactly the requested mode.
     nix::sys::stat::umask(nix::sys::stat::Mode::empty());
     if let Some(handle) = user {
         // Join the user namespace so that owners match the container's view.
         enter_user_namespace(handle.as_fd())?;
     }
-    Folder::at(Path::new("/")).map_err(words)
+    Ok(Folder::at(Path::new("/"))?)
 }
 
 /// Mounts a stopped container's filesystem as it would be at runtime. Returns the user namespace of
 /// the mounts, if any.
-fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<fs::File>, String> {
+fn mount_stopped(
+    files: &StoppedFiles,
+    at: &Path,
+    bare: bool,
+) -> Result<Option<fs::File>, SetupError> {
     let none = None::<&str>;
-    let say = |error: nix::Error| error.to_string();
-    unshare(CloneFlags::CLONE_NEWNS).map_err(say)?;
-    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).map_err(say)?;
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
     if bare {
         return mount_overlay(at, &files.rootfs).map(|()| None);
     }
@@ -353,7 +355,7 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<f
     let handle = user.as_ref().map(AsFd::as_fd);
     if user.is_some() {
         // Scratch space for the ID-mapped layers. The rootfs is mounted over it.
-        mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), none).map_err(say)?;
+        mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), none)?;
     }
     let root = mount_root(at, &files.rootfs, at, files.users.zip(handle))?;
     let targets = files.mounts.iter().map(Mount::destination);
@@ -366,20 +368,24 @@ fn mount_stopped(files: &StoppedFiles, at: &Path, bare: bool) -> Result<Option<f
             Err(error)
                 if matches!(error.raw_os_error(), Some(libc::EROFS | libc::EXDEV))
                     || NotMade::is(&error) => {}
-            Err(error) => return Err(format!("mount {}: {error}", mount.destination().display())),
+            Err(error) => {
+                return Err(SetupError::during(
+                    format!("mount {}", mount.destination().display()),
+                    error,
+                ));
+            }
             Ok(tmpfs) => in_memory.extend(tmpfs),
         }
     }
     for tmpfs in in_memory {
-        sys::restrict_mount(tmpfs.as_fd(), MsFlags::MS_RDONLY, false)
-            .map_err(|error| error.to_string())?;
+        sys::restrict_mount(tmpfs.as_fd(), MsFlags::MS_RDONLY, false)?;
     }
     for path in &files.covered {
-        hide(&root, &nesting, path).map_err(|error| format!("hide {}: {error}", path.display()))?;
+        hide(&root, &nesting, path).with_context(|| format!("hide {}", path.display()))?;
     }
     if files.read_only {
         let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
-        mount(none, at, none, flags, none).map_err(say)?;
+        mount(none, at, none, flags, none)?;
     }
     Ok(user)
 }

@@ -1,7 +1,12 @@
 //! The runtime's error type.
 
+mod setup;
+
 use std::io;
 use std::path::{Path, PathBuf};
+
+pub(crate) use setup::Context;
+pub use setup::{SetupError, UserError};
 
 /// An error from a container runtime operation.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +40,9 @@ pub enum RuntimeError {
     /// Container setup failed and was rolled back.
     #[error("cannot set up the container: {0}")]
     Setup(String),
+    /// A setup step that runs in this process, rather than in the shim, failed.
+    #[error("cannot set up the container: {0}")]
+    Prepare(#[from] SetupError),
     /// The command is not executable (exit code 126) or was not found (127), as in Docker.
     #[error("{message}")]
     Exec {

@@ -27,6 +27,7 @@ use std::path::Path;
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, setns, unshare};
 
+use crate::error::{Context, SetupError};
 use crate::init_config::Plan;
 use crate::launch::mount_lock;
 use crate::launch::namespace_fds::Joined;
@@ -67,7 +68,7 @@ pub(crate) fn run(
     let (mut words, mut report) = (File::from(words), File::from(report));
     let (prepared, terminal) = match prepare(settings, &setting_up, user, joined) {
         Ok(prepared) => prepared,
-        Err(message) => fail(&mut setting_up, FAILED, &message),
+        Err(error) => fail(&mut setting_up, FAILED, &error.to_string()),
     };
     let mut word = [0];
     let told = setting_up.write_all(&[READY]).and_then(|()| words.read_exact(&mut word));
@@ -82,11 +83,10 @@ pub(crate) fn run(
     if let Some(terminal) = terminal {
         let taken = terminal::take_over(&terminal).and_then(|()| match &crossing {
             Some(_) => Ok(()),
-            None => terminal::control()
-                .map_err(|error| format!("set the controlling terminal: {error}")),
+            None => terminal::control().context("set the controlling terminal"),
         });
-        if let Err(message) = taken {
-            fail(&mut report, NOT_EXECUTABLE, &message);
+        if let Err(error) = taken {
+            fail(&mut report, NOT_EXECUTABLE, &error.to_string());
         }
     }
     // Close host descriptors before resolving container paths, which other containers may control
@@ -112,39 +112,36 @@ fn prepare(
     report: &UnixStream,
     user: Option<UserNamespace>,
     mut joined: Joined,
-) -> Result<(Prepared, Option<OwnedFd>), String> {
-    let say = |what: &'static str| move |error: nix::Error| format!("{what}: {error}");
+) -> Result<(Prepared, Option<OwnedFd>), SetupError> {
     let dir = &settings.dir;
     settings.enter_v1_groups()?;
-    nix::unistd::setsid().map_err(say("new session"))?;
+    nix::unistd::setsid().context("new session")?;
     let plan = Plan::read(dir)?;
     if plan.cgroup_namespace {
-        unshare(CloneFlags::CLONE_NEWCGROUP).map_err(say("new cgroup namespace"))?;
+        unshare(CloneFlags::CLONE_NEWCGROUP).context("new cgroup namespace")?;
     }
     let processes = joined.pids.as_ref().map(File::try_clone).transpose();
-    let processes = processes
-        .map_err(|error| format!("duplicate the shared PID namespace descriptor: {error}"))?;
+    let processes = processes.context("duplicate the shared PID namespace descriptor")?;
     let joins_processes = processes.is_some();
     for namespace in joined.entered.drain(..) {
-        setns(namespace, CloneFlags::empty())
-            .map_err(say("enter another container's namespace"))?;
+        setns(namespace, CloneFlags::empty()).context("enter another container's namespace")?;
     }
     for namespace in user.iter().flat_map(|user| &user.others) {
-        setns(namespace, CloneFlags::empty()).map_err(say("enter the container's namespace"))?;
+        setns(namespace, CloneFlags::empty()).context("enter the container's namespace")?;
     }
     if let Some(hostname) = plan.spec.hostname() {
-        nix::unistd::sethostname(hostname).map_err(say("set the host name"))?;
+        nix::unistd::sethostname(hostname).context("set the host name")?;
     }
     if let Some(domain) = plan.spec.domainname() {
-        sys::set_domain_name(domain).map_err(|error| format!("set the domain name: {error}"))?;
+        sys::set_domain_name(domain).context("set the domain name")?;
     }
     let (root, nesting) =
         mounts::set_up(dir, &plan, user.as_ref().map(|user| user.user.as_fd()), joined)?;
-    let host = Root::own().map_err(|error| format!("open the host's root: {error}"))?;
+    let host = Root::own().context("open the host's root")?;
     // A shared /proc may be read-only and does not contain this process.
     set_sysctls(if joins_processes { &host } else { &root }, &plan)?;
     host.procfs()
-        .map_err(|error| format!("open the host's /proc: {error}"))
+        .context("open the host's /proc")
         .and_then(|own| process::announce(&plan, &own))?;
     drop(host);
     let prepared = process::prepare(&root, &plan)?;
@@ -154,7 +151,7 @@ fn prepare(
             // Send while still host root. A mapped user can be blocked by other processes with the
             // same UID that have too many descriptors in flight (unix(7), "ETOOMANYREFS").
             sys::send_descriptor(report, TERMINAL, master.as_fd())
-                .map_err(|error| format!("send the terminal to the shim: {error}"))?;
+                .context("send the terminal to the shim")?;
             Some(slave)
         }
         false => None,
@@ -162,24 +159,23 @@ fn prepare(
     masked_paths::protect(&root, &nesting, &plan)?;
     drop(nesting);
     mounts::switch_root(&root)?;
-    hand_over_root(report).map_err(|error| format!("send the rootfs to the shim: {error}"))?;
+    hand_over_root(report).context("send the rootfs to the shim")?;
     // With a user namespace, mounts are locked further below. A container that may mount already
     // controls the host and may need to unmount.
     if user.is_none() && !prepared.may_mount() {
         let locked = mount_lock::lock(report).and_then(|()| Root::own());
-        let root = locked.map_err(|error| format!("lock the mounts: {error}"))?;
+        let root = locked.context("lock the mounts")?;
         // Reopen /dev/null, because the open descriptor belongs to the old mounts and no longer has
         // a path.
         process::own_streams(&root, prepared.uid())?;
     }
     if let Some(processes) = processes {
-        setns(processes, CloneFlags::CLONE_NEWPID)
-            .map_err(say("enter the shared PID namespace"))?;
+        setns(processes, CloneFlags::CLONE_NEWPID).context("enter the shared PID namespace")?;
     }
     if let Some(user) = user {
         enter_user_namespace(user.user.as_fd())?;
         // A mount namespace owned by the user namespace locks the mounts created by host root.
-        unshare(CloneFlags::CLONE_NEWNS).map_err(say("unshare the mount namespace"))?;
+        unshare(CloneFlags::CLONE_NEWNS).context("unshare the mount namespace")?;
     }
     Ok((prepared, terminal.map(terminal::by_its_name)))
 }
@@ -194,24 +190,28 @@ fn hand_over_root(shim: &UnixStream) -> std::io::Result<()> {
 
 /// Joins a user namespace and becomes its root user. `handle` is a namespace file or the pidfd of a
 /// member process.
-pub(crate) fn enter_user_namespace(handle: BorrowedFd<'_>) -> Result<(), String> {
-    let say = |what: &'static str| move |error: nix::Error| format!("{what}: {error}");
-    setns(handle, CloneFlags::CLONE_NEWUSER).map_err(say("enter the user namespace"))?;
+pub(crate) fn enter_user_namespace(handle: BorrowedFd<'_>) -> Result<(), SetupError> {
+    setns(handle, CloneFlags::CLONE_NEWUSER).context("enter the user namespace")?;
     let become_root = || {
         nix::unistd::setgroups(&[])?;
         let (root, group) = (nix::unistd::Uid::from_raw(0), nix::unistd::Gid::from_raw(0));
         nix::unistd::setresgid(group, group, group)?;
         nix::unistd::setresuid(root, root, root)
     };
-    become_root().map_err(say("become root of the user namespace"))
+    become_root().context("become root of the user namespace")
 }
 
 /// Opens the container's terminal and mounts it at /dev/console (runtime-spec, "process.terminal").
-fn open_console(root: &Root, nesting: &Nesting, plan: &Plan, uid: u32) -> Result<Terminal, String> {
+fn open_console(
+    root: &Root,
+    nesting: &Nesting,
+    plan: &Plan,
+    uid: u32,
+) -> Result<Terminal, SetupError> {
     let size = plan.spec.process().as_ref().and_then(|process| process.console_size());
     let size = size.map_or((0, 0), |size| (size.width() as u16, size.height() as u16));
     let terminal = terminal::open(root, size)?;
-    let say = |error: std::io::Error| format!("set up /dev/console: {error}");
+    let say = |error: std::io::Error| SetupError::during("set up /dev/console", error);
     let uid = plan.ids.map_or(uid, |ids| ids.outside((uid, 0)).0);
     nix::unistd::fchown(&terminal.slave, Some(nix::unistd::Uid::from_raw(uid)), None)
         .map_err(|error| say(error.into()))?;
@@ -219,13 +219,13 @@ fn open_console(root: &Root, nesting: &Nesting, plan: &Plan, uid: u32) -> Result
     Ok(terminal)
 }
 
-fn set_sysctls(root: &Root, plan: &Plan) -> Result<(), String> {
+fn set_sysctls(root: &Root, plan: &Plan) -> Result<(), SetupError> {
     let sysctls = plan.spec.linux().as_ref().and_then(|linux| linux.sysctl().as_ref());
     for (name, value) in sysctls.into_iter().flatten() {
         let file = format!("sys/{}", name.replace('.', "/"));
         root.procfs()
             .and_then(|procfs| procfs.write(&file, value))
-            .map_err(|error| format!("sysctl {name}={value}: {error}"))?;
+            .with_context(|| format!("sysctl {name}={value}"))?;
     }
     Ok(())
 }

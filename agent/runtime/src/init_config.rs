@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use oci_spec::runtime::Spec;
 use serde::{Deserialize, Serialize};
 
+use crate::error::{Context, SetupError};
 use crate::security::seccomp::Program;
 
 /// The container's root file system.
@@ -87,12 +88,11 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// Reads the plan from the container directory `dir`.
-    pub(crate) fn read(dir: &Path) -> Result<Self, String> {
+    pub(crate) fn read(dir: &Path) -> Result<Self, SetupError> {
         let path = Self::path(dir);
-        let text = std::fs::read(&path)
-            .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        serde_json::from_slice(&text)
-            .map_err(|error| format!("cannot parse {}: {error}", path.display()))
+        let text =
+            std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        serde_json::from_slice(&text).with_context(|| format!("cannot parse {}", path.display()))
     }
 
     pub(crate) fn path(dir: &Path) -> PathBuf {

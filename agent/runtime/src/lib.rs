@@ -35,7 +35,7 @@ pub use archive::{Archive, ArchiveError, ArchiveProcess, Origins, StoppedFiles};
 pub use binfmt::protect_emulators;
 pub use cgroup::{CgroupMode, DeviceUsage, Usage};
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
-pub use error::RuntimeError;
+pub use error::{RuntimeError, SetupError, UserError};
 pub use exec::ExecProcess;
 pub use exit::ExitStatus;
 pub use init_config::{ExecMode, ExecRequest, ExecResult, IdRange, Rootfs};

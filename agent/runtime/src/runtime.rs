@@ -216,7 +216,7 @@ impl Runtime {
         remove: fn(&Path) -> io::Result<()>,
     ) -> Result<(), RuntimeError> {
         self.make_way(upperdir_lock::of(rootfs))?;
-        fill(rootfs, volumes, &self.shared.config.run_dir, remove).map_err(RuntimeError::Setup)
+        fill(rootfs, volumes, &self.shared.config.run_dir, remove).map_err(RuntimeError::Prepare)
     }
 
     /// Resolves `user[:group]` to a UID and GID in the rootfs of a container that has not started.
@@ -226,7 +226,7 @@ impl Runtime {
     /// Returns an error if the user or group does not exist in the rootfs.
     pub fn owner(&self, rootfs: &Rootfs, user: &str) -> Result<(u32, u32), RuntimeError> {
         self.make_way(upperdir_lock::of(rootfs))?;
-        owner(rootfs, user, &self.shared.config.run_dir).map_err(RuntimeError::Setup)
+        owner(rootfs, user, &self.shared.config.run_dir).map_err(RuntimeError::Prepare)
     }
 
     /// Cancels archive processes that are copying the container's files, because they keep its
@@ -252,11 +252,11 @@ impl Runtime {
     ///
     /// Returns an error if the process cannot be started, waiting for the layer lock times out, or
     /// `stopped` fails.
-    pub async fn archive(
+    pub async fn archive<E: std::fmt::Display>(
         &self,
         id: &str,
         rootfs: &Rootfs,
-        stopped: impl FnOnce() -> Result<StoppedFiles, String>,
+        stopped: impl FnOnce() -> Result<StoppedFiles, E>,
         archive: &Archive,
         origins: &Origins,
     ) -> Result<ArchiveProcess, RuntimeError> {
@@ -283,7 +283,7 @@ impl Runtime {
         let files = match running {
             Some(files) => files,
             None => {
-                let files = stopped().map_err(RuntimeError::Invalid)?;
+                let files = stopped().map_err(|error| RuntimeError::Invalid(error.to_string()))?;
                 Files::Stopped(files, self.shared.config.run_dir.clone())
             }
         };

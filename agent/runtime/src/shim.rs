@@ -24,6 +24,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::pipe2;
 use shoal_files::atomic;
 
+use crate::error::{Context, SetupError};
 use crate::exit::ExitStatus;
 use crate::launch::namespace_fds::Joined;
 use crate::launch::settings::{Settings, StreamSettings};
@@ -91,7 +92,7 @@ pub(crate) fn run_if_asked() {
             shim.run();
             sys::exit_now(0)
         }
-        Err(message) => message,
+        Err(error) => error.to_string(),
     };
     let _ = shim_protocol::reply(&mut agent, shim_protocol::FAILED, failed.as_bytes());
     sys::exit_now(1)
@@ -128,32 +129,24 @@ struct Shim<'a> {
 }
 
 impl<'a> Shim<'a> {
-    fn create(settings: &'a Settings, joined: Joined) -> Result<(Self, libc::pid_t), String> {
-        let say = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
-        let say_nix = |what: &'static str| move |error: nix::Error| format!("{what}: {error}");
-        sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).map_err(say("cannot become a subreaper"))?;
+    fn create(settings: &'a Settings, joined: Joined) -> Result<(Self, libc::pid_t), SetupError> {
+        sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).context("cannot become a subreaper")?;
         sys::leave_session_keyring()
-            .map_err(say("cannot create a session keyring for the container"))?;
+            .context("cannot create a session keyring for the container")?;
         let signals = sys::signal_fd(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
-            .map_err(say("cannot block signals"))?;
+            .context("cannot block signals")?;
         let sink =
             Sink::open(&settings.log, settings.log_size, settings.log_files, &settings.journal)
-                .map_err(|error| {
-                    format!("cannot open the log {}: {error}", settings.log.display())
-                })?;
+                .with_context(|| format!("cannot open the log {}", settings.log.display()))?;
         let layer = upperdir_lock::claim(&settings.layer, LAYER_PATIENCE).map_err(|error| {
             match error.kind() {
-                io::ErrorKind::TimedOut => {
-                    "the container's files are being copied; start it again when the copy has \
-                     finished"
-                        .to_owned()
-                }
-                _ => format!("cannot lock {}: {error}", settings.layer.display()),
+                io::ErrorKind::TimedOut => SetupError::LayerBusy,
+                _ => SetupError::during(format!("cannot lock {}", settings.layer.display()), error),
             }
         })?;
-        let listener = shim_protocol::listen(&settings.dir).map_err(say("listen"))?;
+        let listener = shim_protocol::listen(&settings.dir).context("listen")?;
         let (words_in, words) = make_pipe()?;
-        let (report, report_out) = UnixStream::pair().map_err(say("cannot create a socket"))?;
+        let (report, report_out) = UnixStream::pair().context("cannot create a socket")?;
         let (outcome, outcome_out) = make_pipe()?;
         let Pipes { inner, outer } = Pipes::new(settings.streams)?;
         let cgroup = settings.open_cgroup()?;
@@ -167,20 +160,20 @@ impl<'a> Shim<'a> {
             None => None,
         };
         let successor = joined.pids.is_some().then(Successor::expect).transpose();
-        let successor = successor.map_err(say("cannot map shared memory for the command's PID"))?;
+        let successor = successor.context("cannot map shared memory for the command's PID")?;
         let forked = sys::clone3(namespaces, cgroup.as_ref().map(AsFd::as_fd));
-        let init = match forked.map_err(say("cannot create new namespaces"))? {
+        let init = match forked.context("cannot create new namespaces")? {
             Forked::Child => {
                 drop((words, report, outcome, outer, listener, cgroup, signals, sink, layer));
                 inner.take_over();
                 init::run(settings, words_in, (report_out, outcome_out), user, joined, successor)
             }
             Forked::Parent(pid) => {
-                Process::find(pid).map_err(say("cannot open a pidfd for the container's init"))?
+                Process::find(pid).context("cannot open a pidfd for the container's init")?
             }
         };
         drop((words_in, report_out, outcome_out, inner, user, joined));
-        let mut relay = Relay::new(outer, Some(sink)).map_err(say_nix("cannot set up a pipe"))?;
+        let mut relay = Relay::new(outer, Some(sink)).context("cannot set up a pipe")?;
         relay.input_once = settings.streams.stdin_once;
         let mut shim = Self {
             settings,
@@ -206,51 +199,46 @@ impl<'a> Shim<'a> {
                 let pid = shim.init.pid();
                 Ok((shim, pid))
             }
-            Err(message) => {
+            Err(error) => {
                 shim.kill_init();
-                Err(message)
+                Err(error)
             }
         }
     }
 
     /// Handles init's setup messages until it is ready or fails.
-    fn finish_create(&mut self) -> Result<(), String> {
+    fn finish_create(&mut self) -> Result<(), SetupError> {
         loop {
             match sys::receive_descriptor(&self.report) {
                 Ok((Some(init::TERMINAL), Some(terminal))) => {
-                    self.relay.set_terminal(terminal).map_err(|error| format!("{error}"))?;
+                    self.relay.set_terminal(terminal)?;
                 }
                 Ok((Some(init::ROOT), Some(root))) => {
                     let held = format!("/proc/{}/fd/{}", std::process::id(), root.as_raw_fd());
                     symlink(held, self.settings.dir.join(BARE_ROOT))
-                        .map_err(|error| format!("cannot create the rootfs symlink: {error}"))?;
+                        .context("cannot create the rootfs symlink")?;
                     self.bare_root = Some(root);
                 }
                 Ok((Some(mount_lock::LOCK), _)) => {
                     mount_lock::answer(&self.report, self.init.as_fd())
-                        .map_err(|error| format!("cannot lock the mounts: {error}"))?;
+                        .context("cannot lock the mounts")?;
                 }
                 Ok((Some(init::READY), _)) => return Ok(()),
                 Ok((Some(_), _)) => {
                     let mut message = String::new();
                     // A partial error message is better than none.
                     let _ = self.report.read_to_string(&mut message);
-                    return Err(message);
+                    return Err(SetupError::ReportedByInit(message));
                 }
                 Ok((None, _)) => {
-                    return Err(format!("init exited during setup{}", self.why_it_ended()));
+                    let signal = match self.kill_init() {
+                        Some(End::Killed(signal)) => Some(signal),
+                        _ => None,
+                    };
+                    return Err(SetupError::InitExited { signal });
                 }
-                Err(error) => return Err(format!("cannot read from init: {error}")),
+                Err(error) => return Err(SetupError::during("cannot read from init", error)),
             }
-        }
-    }
-
-    /// Kills and reaps init, and returns a message suffix that names the terminating signal, if
-    /// any.
-    fn why_it_ended(&mut self) -> String {
-        match self.kill_init() {
-            Some(End::Killed(signal)) => format!(" (killed by signal {signal})"),
-            _ => String::new(),
         }
     }
 
@@ -361,8 +349,8 @@ fn exit_status(end: End, oom_killed: bool) -> ExitStatus {
     ExitStatus { code, signal, oom_killed, finished_at: SystemTime::now() }
 }
 
-fn make_pipe() -> Result<(OwnedFd, OwnedFd), String> {
-    pipe2(OFlag::O_CLOEXEC).map_err(|error| format!("cannot create a pipe: {error}"))
+fn make_pipe() -> Result<(OwnedFd, OwnedFd), SetupError> {
+    pipe2(OFlag::O_CLOEXEC).context("cannot create a pipe")
 }
 
 /// Both ends of a process's stdio pipes. Empty for a terminal, which the process opens itself.
@@ -378,7 +366,7 @@ struct Inner {
 }
 
 impl Pipes {
-    fn new(settings: StreamSettings) -> Result<Self, String> {
+    fn new(settings: StreamSettings) -> Result<Self, SetupError> {
         if settings.terminal {
             return Ok(Self {
                 inner: Inner { input: None, output: None },

@@ -4,45 +4,70 @@
 use std::sync::Arc;
 
 use reqwest::header::LOCATION;
-use reqwest::{Client, Response, Url};
+use reqwest::{Client, Response, StatusCode, Url};
 
 use super::client::{REDIRECTS, SILENCE, builder, is_redirect};
 use super::config::Trust;
-use super::ssrf_guard::Reach;
+use super::error::RegistryError;
+use super::ssrf_guard::{Near, Reach};
 use shoal_files::truncate::excerpt;
+
+/// `url::ParseError`, which reqwest does not re-export.
+type UrlError = <Url as std::str::FromStr>::Err;
+
+/// A failed download. It omits the URL, which may contain credentials.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FetchError {
+    #[error("invalid URL: {0}")]
+    InvalidUrl(#[source] UrlError),
+    #[error(transparent)]
+    Client(#[from] RegistryError),
+    #[error(transparent)]
+    Blocked(#[from] Near),
+    #[error("{}", reason(.0))]
+    Request(#[source] reqwest::Error),
+    #[error("the server responded with {0}")]
+    Status(StatusCode),
+    #[error("invalid redirect location")]
+    InvalidRedirect(#[source] UrlError),
+    #[error("refusing redirect to a URL without TLS")]
+    InsecureRedirect,
+    #[error("too many redirects")]
+    TooManyRedirects,
+}
 
 /// Sends a GET request if `reach` allows it, and returns the response with its body unread.
 ///
 /// # Errors
 ///
-/// Returns a message if the address is blocked, the request fails or the status is not a success.
-pub(crate) async fn get(address: &str, reach: &Reach) -> Result<Response, String> {
-    let url = Url::parse(address).map_err(|error| format!("invalid URL: {error}"))?;
-    let client = builder(&Trust::default()).map_err(|error| error.to_string())?;
+/// Returns an error if the address is blocked, the request fails or the status is not a success.
+pub(crate) async fn get(address: &str, reach: &Reach) -> Result<Response, FetchError> {
+    let url = Url::parse(address).map_err(FetchError::InvalidUrl)?;
+    let client = builder(&Trust::default())?;
     let client = client.read_timeout(SILENCE).dns_resolver(Arc::new(reach.clone())).build();
     let response =
         follow(&client.expect("the HTTP client configuration is valid"), &url, reach).await?;
     match response.status() {
         status if status.is_success() => Ok(response),
-        status => Err(format!("the server responded with {status}")),
+        status => Err(FetchError::Status(status)),
     }
 }
 
 /// Follows redirects manually. reqwest's own handling would leak the credentials, the proxy
 /// credentials and the original URL as `Referer`.
-async fn follow(client: &Client, url: &Url, reach: &Reach) -> Result<Response, String> {
+async fn follow(client: &Client, url: &Url, reach: &Reach) -> Result<Response, FetchError> {
     let (mut at, mut has_left) = (url.clone(), false);
     for _ in 0..=REDIRECTS {
-        reach.check(at.host_str().unwrap_or_default()).map_err(|near| near.to_string())?;
+        reach.check(at.host_str().unwrap_or_default())?;
         let response = client.get(at.clone()).send().await;
-        let response = response.map_err(|error| reason(&error.without_url()))?;
-        reach.check_peer(response.remote_addr()).map_err(|near| near.to_string())?;
+        let response = response.map_err(|error| FetchError::Request(error.without_url()))?;
+        reach.check_peer(response.remote_addr())?;
         let location = response.headers().get(LOCATION).filter(|_| is_redirect(&response));
         let Some(location) = location else { return Ok(response) };
         let next = at.join(&String::from_utf8_lossy(location.as_bytes()));
-        let mut next = next.map_err(|_| "invalid redirect location")?;
+        let mut next = next.map_err(FetchError::InvalidRedirect)?;
         if at.scheme() == "https" && next.scheme() != "https" {
-            return Err("refusing redirect to a URL without TLS".to_owned());
+            return Err(FetchError::InsecureRedirect);
         }
         has_left |= next.origin() != url.origin();
         if !has_left && next.username().is_empty() {
@@ -51,7 +76,7 @@ async fn follow(client: &Client, url: &Url, reach: &Reach) -> Result<Response, S
         }
         at = next;
     }
-    Err("too many redirects".to_owned())
+    Err(FetchError::TooManyRedirects)
 }
 
 /// Returns the message of the error's root cause.

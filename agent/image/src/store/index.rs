@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use shoal_proto::spec::platform::Platform;
 
-use crate::error::ImageError;
+use crate::error::{ImageError, IndexError};
 use crate::oci::digest::Digest;
 use crate::oci::image::ImageSummary;
 use crate::oci::reference::Reference;
@@ -83,19 +83,16 @@ impl Default for Index {
 }
 
 impl Index {
-    pub(crate) fn read(bytes: &[u8]) -> Result<Self, String> {
-        let damaged = |error: serde_json::Error| format!("it is damaged: {error}");
+    pub(crate) fn read(bytes: &[u8]) -> Result<Self, IndexError> {
+        let damaged = |error: serde_json::Error| IndexError::Malformed(error.into());
         // Check the version first, because other versions may have a different schema.
         let Version { version } = serde_json::from_slice(bytes).map_err(damaged)?;
         if version != VERSION {
-            return Err(format!(
-                "it was written by another version of the agent (format {version}, expected \
-                 {VERSION}); run that version instead"
-            ));
+            return Err(IndexError::Version { found: version, expected: VERSION });
         }
         let index: Self = serde_json::from_slice(bytes).map_err(damaged)?;
         match index.names.values().find(|id| !index.images.contains_key(id)) {
-            Some(id) => Err(format!("it is damaged: a name refers to missing image {id}")),
+            Some(id) => Err(IndexError::MissingImage(id.clone())),
             None => Ok(index),
         }
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci_spec::runtime::{Hook, Spec};
 
+use crate::error::{Context, SetupError};
 use crate::sys;
 
 /// Timeout for a hook that does not specify one.
@@ -26,19 +27,18 @@ fn hooks(spec: &Spec) -> &[Hook] {
 }
 
 /// Writes `config.json` so that `dir` is the OCI bundle that hooks expect.
-pub(crate) fn write_bundle(dir: &Path, spec: &Spec) -> Result<(), String> {
+pub(crate) fn write_bundle(dir: &Path, spec: &Spec) -> Result<(), SetupError> {
     if hooks(spec).is_empty() {
         return Ok(());
     }
     let path = dir.join("config.json");
-    let mut value = serde_json::to_value(spec).map_err(|error| error.to_string())?;
+    let mut value = serde_json::to_value(spec)?;
     value["root"]["path"] = dir.join("rootfs").display().to_string().into();
-    fs::write(&path, value.to_string())
-        .map_err(|error| format!("write {}: {error}", path.display()))
+    fs::write(&path, value.to_string()).with_context(|| format!("write {}", path.display()))
 }
 
 /// Runs the hooks in order and stops at the first failure.
-pub(super) fn run(dir: &Path, spec: &Spec) -> Result<(), String> {
+pub(super) fn run(dir: &Path, spec: &Spec) -> Result<(), SetupError> {
     let hooks = hooks(spec);
     if hooks.is_empty() {
         return Ok(());
@@ -53,13 +53,12 @@ pub(super) fn run(dir: &Path, spec: &Spec) -> Result<(), String> {
     });
     for hook in hooks {
         run_one(hook, &state.to_string())
-            .map_err(|error| format!("hook {}: {error}", hook.path().display()))?;
+            .with_context(|| format!("hook {}", hook.path().display()))?;
     }
     Ok(())
 }
 
-fn run_one(hook: &Hook, state: &str) -> Result<(), String> {
-    let say = |error: std::io::Error| error.to_string();
+fn run_one(hook: &Hook, state: &str) -> Result<(), SetupError> {
     let args = hook.args().clone().unwrap_or_default();
     let mut command = Command::new(hook.path());
     if let Some((name, rest)) = args.split_first() {
@@ -72,25 +71,24 @@ fn run_one(hook: &Hook, state: &str) -> Result<(), String> {
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
-        .spawn()
-        .map_err(say)?;
+        .spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
         // A hook may close its stdin without reading it.
         let _ = stdin.write_all(state.as_bytes());
     }
     let patience = hook.timeout().and_then(|seconds| u64::try_from(seconds).ok());
     let patience = patience.map_or(PATIENCE, Duration::from_secs);
-    let handle = sys::Process::find(child.id() as libc::pid_t).map_err(say)?;
+    let handle = sys::Process::find(child.id() as libc::pid_t)?;
     let mut ended = [PollFd::new(handle.as_fd(), PollFlags::POLLIN)];
     let timeout = PollTimeout::try_from(patience).unwrap_or(PollTimeout::MAX);
-    let in_time = poll(&mut ended, timeout).map_err(|error| say(error.into()))? > 0;
+    let in_time = poll(&mut ended, timeout).map_err(std::io::Error::from)? > 0;
     if !in_time {
         // The hook may have just exited.
         let _ = child.kill();
     }
-    let status = child.wait().map_err(say)?;
+    let status = child.wait()?;
     if !in_time {
-        return Err("timed out".to_owned());
+        return Err(SetupError::HookTimeout);
     }
     if status.success() {
         return Ok(());
@@ -100,5 +98,5 @@ fn run_one(hook: &Hook, state: &str) -> Result<(), String> {
         // Use whatever output could be read.
         let _ = stderr.take(MOST_WORDS).read_to_string(&mut words);
     }
-    Err(format!("{status}: {}", words.trim()))
+    Err(SetupError::HookFailed { status, stderr: words.trim().to_owned() })
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid, setgroups};
 
 use super::mounts::common_folder;
+use crate::error::{Context, SetupError};
 use crate::init_config::{IdRange, Rootfs};
 use crate::sys;
 
@@ -17,7 +18,7 @@ pub(super) fn map_layers(
     rootfs: &Rootfs,
     at: &Path,
     user: BorrowedFd<'_>,
-) -> Result<Rootfs, String> {
+) -> Result<Rootfs, SetupError> {
     let Rootfs::Overlay { lower, upper, work, is_volatile } = rootfs;
     let writable = common_folder(&[upper.clone(), work.clone()]);
     let upper_at = at.join("upper");
@@ -35,7 +36,7 @@ pub(super) fn map_lower(
     layers: &[PathBuf],
     at: &Path,
     user: BorrowedFd<'_>,
-) -> Result<Vec<PathBuf>, String> {
+) -> Result<Vec<PathBuf>, SetupError> {
     let common = common_folder(layers);
     map(&common, at, user)?;
     Ok(layers.iter().map(|layer| moved(layer, &common, at)).collect())
@@ -48,32 +49,22 @@ fn moved(path: &Path, from: &Path, to: &Path) -> PathBuf {
     }
 }
 
-fn map(folder: &Path, at: &Path, user: BorrowedFd<'_>) -> Result<(), String> {
+fn map(folder: &Path, at: &Path, user: BorrowedFd<'_>) -> Result<(), SetupError> {
     let mapped = || {
         fs::create_dir_all(at)?;
         let tree = sys::clone_mount(folder, false)?;
         sys::map_owners(tree.as_fd(), user)?;
         sys::attach_mount(tree.as_fd(), fs::File::open(at)?.as_fd())
     };
-    mapped().map_err(|error| {
-        let why = match error.raw_os_error() {
-            Some(libc::EINVAL | libc::ENOSYS) => {
-                "; user namespaces need Linux 5.19 and a filesystem that supports ID-mapped mounts"
-            }
-            _ => "",
-        };
-        format!("create an ID-mapped mount of {}: {error}{why}", folder.display())
-    })
+    mapped().map_err(|source| SetupError::IdMappedMount { path: folder.to_owned(), source })
 }
 
 /// Switches the filesystem UID and GID to the container's root, and restores the capabilities that
 /// this clears (capabilities(7), "Effect of user ID changes").
-pub(super) fn make_as(ids: IdRange) -> Result<(), String> {
-    setgroups(&[]).map_err(|error| format!("drop supplementary groups: {error}"))?;
+pub(super) fn make_as(ids: IdRange) -> Result<(), SetupError> {
+    setgroups(&[]).context("drop supplementary groups")?;
     setfsgid(Gid::from_raw(ids.gid));
     setfsuid(Uid::from_raw(ids.uid));
-    let permitted =
-        sys::permitted_capabilities().map_err(|error| format!("read capabilities: {error}"))?;
-    sys::set_capabilities(permitted, permitted, 0)
-        .map_err(|error| format!("restore capabilities after setfsuid: {error}"))
+    let permitted = sys::permitted_capabilities().context("read capabilities")?;
+    sys::set_capabilities(permitted, permitted, 0).context("restore capabilities after setfsuid")
 }

@@ -10,33 +10,34 @@ use rustix::fs::OFlags;
 
 use super::mounts::{by_fd, is_folder};
 use super::nested_mounts::{Nesting, is_kernels};
+use crate::error::{Context, SetupError};
 use crate::init_config::Plan;
 use crate::rootfs::root_dir::{NULL, Root};
 use crate::sys::{attach_mount, clone_opened, restrict_mount};
 
 /// Applies the spec's masked paths, read-only paths and read-only root. Must run after all setup
 /// that writes.
-pub(super) fn protect(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(), String> {
+pub(super) fn protect(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(), SetupError> {
     let Some(linux) = plan.spec.linux() else { return Ok(()) };
     let find = |path: &String| find(root, nesting, Path::new(path));
     for path in linux.readonly_paths().iter().flatten() {
         find(path)
             .and_then(|target| target.as_ref().map_or(Ok(()), read_only))
-            .map_err(|error| format!("make {path} read-only: {error}"))?;
+            .with_context(|| format!("make {path} read-only"))?;
     }
     if let Some(paths) = linux.masked_paths().as_ref().filter(|paths| !paths.is_empty()) {
         // Verify that this is the real null device, because the image or a volume could replace it
         // (CVE-2025-31133).
-        let null = root.find_device("/dev/null", NULL).map_err(|error| error.to_string())?;
+        let null = root.find_device("/dev/null", NULL)?;
         for path in paths {
             find(path)
                 .and_then(|target| target.map_or(Ok(()), |target| cover(&target, &null)))
-                .map_err(|error| format!("mask {path}: {error}"))?;
+                .with_context(|| format!("mask {path}"))?;
         }
     }
     if plan.spec.root().as_ref().is_some_and(|root| root.readonly().unwrap_or(false)) {
         restrict_mount(root.as_fd(), MsFlags::MS_RDONLY, false)
-            .map_err(|error| format!("make the root read-only: {error}"))?;
+            .context("make the root read-only")?;
     }
     Ok(())
 }

@@ -28,6 +28,7 @@ use shoal_files::traced_path::open_plain;
 use super::mount_options::Options;
 use super::nested_mounts::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_image};
 use super::{hooks, idmap, image_mount, propagation, shared_memory, shared_procfs};
+use crate::error::{Context, SetupError};
 use crate::init_config::{IdRange, Plan, Rootfs};
 use crate::launch::namespace_fds::Joined;
 use crate::rootfs::root_dir::{Root, is_procfs};
@@ -57,13 +58,14 @@ pub(super) fn set_up(
     plan: &Plan,
     user: Option<BorrowedFd<'_>>,
     joined: Joined,
-) -> Result<(Root, Nesting), String> {
+) -> Result<(Root, Nesting), SetupError> {
     let say = |entry: &Mount, error: io::Error| {
         let target = entry.destination().display();
-        match entry.source() {
-            Some(source) => format!("mount {} at {target}: {error}", source.display()),
-            None => format!("mount {target}: {error}"),
-        }
+        let operation = match entry.source() {
+            Some(source) => format!("mount {} at {target}", source.display()),
+            None => format!("mount {target}"),
+        };
+        SetupError::during(operation, error)
     };
     let entries = || plan.spec.mounts().iter().flatten();
     // Clone the sources before making mounts private, because `rslave` and `rshared` need host
@@ -87,7 +89,7 @@ pub(super) fn set_up(
     let mut trees: Vec<Option<OwnedFd>> = trees.collect::<Result<_, _>>()?;
     drop(joined);
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)
-        .map_err(|error| format!("make mounts private: {error}"))?;
+        .context("make mounts private")?;
     let at = dir.join("rootfs");
     for ((number, entry), tree) in entries().enumerate().zip(&mut trees) {
         if image_mount::is_one(entry) {
@@ -97,7 +99,7 @@ pub(super) fn set_up(
         }
     }
     let root = mount_root(&at, &plan.rootfs, &dir.join("layers"), plan.ids.zip(user))?;
-    make_marks(&root).map_err(|error| format!("create /.dockerenv and /etc/mtab: {error}"))?;
+    make_marks(&root).context("create /.dockerenv and /etc/mtab")?;
     let mut nesting = Nesting::of(entries().map(|entry| entry.destination().clone()));
     for (entry, tree) in entries().zip(trees) {
         let mounted = match tree {
@@ -109,11 +111,11 @@ pub(super) fn set_up(
     if nesting.has_shared {
         check_later_places(&root, &nesting, plan)?;
     }
-    make_devices(&root, &nesting).map_err(|error| format!("populate /dev: {error}"))?;
+    make_devices(&root, &nesting).context("populate /dev")?;
     let linux = plan.spec.linux().as_ref();
     for device in linux.and_then(|linux| linux.devices().as_ref()).into_iter().flatten() {
         make_device(&root, &nesting, device, plan.ids)
-            .map_err(|error| format!("create device {}: {error}", device.path().display()))?;
+            .with_context(|| format!("create device {}", device.path().display()))?;
     }
     hooks::run(dir, &plan.spec)?;
     Ok((root, nesting))
@@ -121,7 +123,7 @@ pub(super) fn set_up(
 
 /// Checks that masked paths, read-only paths and the console are not on a shared mount. A symlink
 /// in the image may have put one there.
-fn check_later_places(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(), String> {
+fn check_later_places(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(), SetupError> {
     let linux = plan.spec.linux().iter();
     let paths = linux.flat_map(|linux| linux.masked_paths().iter().chain(linux.readonly_paths()));
     let console = plan.terminal.then_some("/dev/console");
@@ -131,7 +133,7 @@ fn check_later_places(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(),
             let mut nearest = rest.ancestors().flat_map(|way| outer.open_plain(way, OFlags::PATH));
             nearest.next().map_or(Ok(()), |place| propagation::check_place(place.as_fd()))
         });
-        checked.map_err(|error| format!("mount at {path}: {error}"))?;
+        checked.with_context(|| format!("mount at {path}"))?;
     }
     Ok(())
 }
@@ -143,7 +145,7 @@ pub(crate) fn mount_root(
     rootfs: &Rootfs,
     mapped: &Path,
     users: Option<(IdRange, BorrowedFd<'_>)>,
-) -> Result<Root, String> {
+) -> Result<Root, SetupError> {
     match users {
         Some((ids, user)) => {
             let mapped = idmap::map_layers(rootfs, mapped, user)?;
@@ -152,11 +154,11 @@ pub(crate) fn mount_root(
         }
         None => mount_overlay(at, rootfs)?,
     }
-    let root = Root::at(at).map_err(|error| format!("open {}: {error}", at.display()))?;
+    let root = Root::at(at).with_context(|| format!("open {}", at.display()))?;
     Ok(root.with_users(users.map(|(ids, _)| ids)))
 }
 
-pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), String> {
+pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), SetupError> {
     let Rootfs::Overlay { lower, upper, work, is_volatile } = rootfs;
     // Override the kernel defaults so that the upper directory holds all changes, as diff and
     // commit require. With `index=on`, a local user holding a stopped container's mount could
@@ -171,20 +173,23 @@ pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), String> 
 
 /// Mounts an overlay of `lower`, topmost first. It is read-only unless `further` adds an upper
 /// directory. Options are limited to one page, so layer paths are relative to their common parent.
-pub(crate) fn mount_layers(root: &Path, lower: &[PathBuf], further: &str) -> Result<(), String> {
+pub(crate) fn mount_layers(
+    root: &Path,
+    lower: &[PathBuf],
+    further: &str,
+) -> Result<(), SetupError> {
     let common = common_folder(lower);
     let names = lower.iter().map(|layer| layer.strip_prefix(&common).unwrap_or(layer));
     let names: Vec<String> = names.map(|name| name.display().to_string()).collect();
     let options = format!("lowerdir={}{further}", names.join(":"));
     let page = 4096;
     if options.len() >= page {
-        return Err(format!("the image has too many layers ({}) to mount", lower.len()));
+        return Err(SetupError::TooManyLayers(lower.len()));
     }
-    std::env::set_current_dir(&common)
-        .map_err(|error| format!("enter {}: {error}", common.display()))?;
+    std::env::set_current_dir(&common).with_context(|| format!("enter {}", common.display()))?;
     mount(Some("overlay"), root, Some("overlay"), MsFlags::empty(), Some(options.as_str()))
-        .map_err(|error| format!("mount the overlay of {} layers: {error}", lower.len()))?;
-    std::env::set_current_dir("/").map_err(|error| format!("leave {}: {error}", common.display()))
+        .with_context(|| format!("mount the overlay of {} layers", lower.len()))?;
+    std::env::set_current_dir("/").with_context(|| format!("leave {}", common.display()))
 }
 
 pub(super) fn common_folder(paths: &[PathBuf]) -> PathBuf {
@@ -540,14 +545,14 @@ fn make_node(
 
 /// Pivots into the new root. `pivot_root(".", ".")` stacks the old root on top, from where it is
 /// detached, so no temporary directory is needed (pivot_root(2), "Notes").
-pub(super) fn switch_root(root: &Root) -> Result<(), String> {
+pub(super) fn switch_root(root: &Root) -> Result<(), SetupError> {
     let switch = || {
         nix::unistd::fchdir(root)?;
         nix::unistd::pivot_root(".", ".")?;
         umount2(".", MntFlags::MNT_DETACH)?;
         nix::unistd::chdir("/")
     };
-    switch().map_err(|error: Errno| format!("pivot_root: {error}"))
+    switch().context("pivot_root")
 }
 
 /// Bind-mounts the terminal at /dev/console by descriptor, because its path could have been

@@ -20,6 +20,7 @@ use shoal_files::truncate::excerpt;
 
 use super::terminal;
 use super::user::{self, Identity};
+use crate::error::{Context, SetupError};
 use crate::init_config::{ExecRequest, Plan};
 use crate::rootfs::root_dir::{NULL, Procfs, Root, Trusted};
 use crate::security::seccomp::Program;
@@ -81,13 +82,13 @@ impl Crossing {
 
 /// Sets the OOM score adjustment, and the AppArmor profile and SELinux label for the next exec.
 /// `own` is a procfs that contains this process.
-pub(crate) fn announce(plan: &Plan, own: &Procfs) -> Result<(), String> {
+pub(crate) fn announce(plan: &Plan, own: &Procfs) -> Result<(), SetupError> {
     let process = plan.spec.process().as_ref();
     // Always write the score, so that containers do not inherit the agent's OOM protection.
     let adjust = process.and_then(|process| process.oom_score_adj());
     let adjusted = own.write("self/oom_score_adj", &adjust.unwrap_or(0).to_string());
     if let (Some(adjust), Err(error)) = (adjust, adjusted) {
-        return Err(format!("set oom_score_adj {adjust}: {error}"));
+        return Err(SetupError::during(format!("set oom_score_adj {adjust}"), error));
     }
     let confine = || {
         if let Some(mut attribute) = apparmor(&plan.apparmor, own, "exec")? {
@@ -98,9 +99,7 @@ pub(crate) fn announce(plan: &Plan, own: &Procfs) -> Result<(), String> {
             label => own.write("self/attr/exec", label),
         }
     };
-    confine().map_err(|error: std::io::Error| {
-        format!("set the AppArmor profile or SELinux label: {error}")
-    })
+    confine().context("set the AppArmor profile or SELinux label")
 }
 
 /// Opens this process's AppArmor attribute file, or returns `None` if `profile` is empty.
@@ -120,8 +119,8 @@ fn apparmor(profile: &str, own: &Procfs, attribute: &str) -> std::io::Result<Opt
 
 /// Prepares the container's main command. Creates the working directory if the image lacks it, as
 /// Docker does.
-pub(crate) fn prepare(root: &Root, plan: &Plan) -> Result<Prepared, String> {
-    let process = plan.spec.process().as_ref().ok_or("the spec has no process")?;
+pub(crate) fn prepare(root: &Root, plan: &Plan) -> Result<Prepared, SetupError> {
+    let process = plan.spec.process().as_ref().ok_or(SetupError::NoProcess)?;
     let args = process.args().clone().unwrap_or_default();
     let env = process.env().clone().unwrap_or_default();
     let cwd = process.cwd().clone();
@@ -160,14 +159,14 @@ pub(crate) fn prepare_exec(
     plan: &Plan,
     request: &ExecRequest,
     given: Option<(u64, u64)>,
-) -> Result<Prepared, String> {
-    let mut root = Root::own().map_err(|error| format!("open the root: {error}"))?;
+) -> Result<Prepared, SetupError> {
+    let mut root = Root::own().context("open the root")?;
     let is_given = fstat(&root).is_ok_and(|found| Some((found.st_dev, found.st_ino)) == given);
     if let Some(ids) = plan.ids {
         super::idmap::make_as(ids)?;
         root = root.trusting(if is_given { Trusted::Image } else { Trusted::Nothing });
     }
-    let process = plan.spec.process().as_ref().ok_or("the spec has no process")?;
+    let process = plan.spec.process().as_ref().ok_or(SetupError::NoProcess)?;
     let own = process.env().clone().unwrap_or_default();
     let env = exec_env(own, plan.terminal, request);
     let own_cwd = process.cwd().clone();
@@ -193,9 +192,9 @@ fn build(
     cwd: PathBuf,
     user: &str,
     init: bool,
-) -> Result<Prepared, String> {
+) -> Result<Prepared, SetupError> {
     if args.is_empty() {
-        return Err("no command specified in the image or the service".to_owned());
+        return Err(SetupError::NoCommand);
     }
     let mounts = plan.spec.mounts().as_deref().unwrap_or_default();
     let identity = user::resolve(root, mounts, user, &plan.additional_groups)?;
@@ -211,13 +210,13 @@ fn build(
     let limits = process.rlimits().iter().flatten();
     for limit in limits.clone() {
         sys::set_rlimit(resource(limit.typ()), limit.soft(), limit.hard())
-            .map_err(|error| format!("set limit {:?}: {error}", limit.typ()))?;
+            .with_context(|| format!("set limit {:?}", limit.typ()))?;
     }
     if limits.clone().all(|limit| limit.typ() != PosixRlimitType::RlimitNofile) {
-        default_open_files().map_err(|error| format!("set the limit of open files: {error}"))?;
+        default_open_files().context("set the limit of open files")?;
     }
     if limits.clone().all(|limit| limit.typ() != PosixRlimitType::RlimitSigpending) {
-        default_pending().map_err(|error| format!("set the limit of pending signals: {error}"))?;
+        default_pending().context("set the limit of pending signals")?;
     }
     own_streams(root, plan.ids.map_or(identity.uid, |ids| ids.outside((identity.uid, 0)).0))?;
     Ok(Prepared {
@@ -251,9 +250,11 @@ fn default_pending() -> std::io::Result<()> {
 /// Chowns the stdio pipes and terminal to `uid` so that /dev/stdout can be reopened. Replaces the
 /// host's /dev/null with the container's, because its permissions could be changed through
 /// /proc/self/fd.
-pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), String> {
+pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), SetupError> {
     type Replace = fn(&OwnedFd) -> nix::Result<()>;
-    let say = |error: nix::Error| format!("chown the standard streams to user {uid}: {error}");
+    let say = |error: nix::Error| {
+        SetupError::during(format!("chown the standard streams to user {uid}"), error)
+    };
     let (input, output, errors) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
     let streams: [(BorrowedFd<'_>, Replace); 3] = [
         (input.as_fd(), |null| dup2_stdin(null)),

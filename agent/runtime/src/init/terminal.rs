@@ -4,6 +4,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use nix::sys::stat::{fstat, major, minor};
 
+use crate::error::SetupError;
 use crate::rootfs::root_dir::Root;
 use crate::sys;
 
@@ -20,8 +21,8 @@ pub(crate) struct Terminal {
 }
 
 /// Opens a new pseudoterminal of the given size. Zero keeps the kernel default.
-pub(crate) fn open(root: &Root, (columns, rows): (u16, u16)) -> Result<Terminal, String> {
-    let say = |error: std::io::Error| format!("open a terminal: {error}");
+pub(crate) fn open(root: &Root, (columns, rows): (u16, u16)) -> Result<Terminal, SetupError> {
+    let say = |error: std::io::Error| SetupError::during("open a terminal", error);
     let master = root.open_device("/dev/pts/ptmx", PTMX).map_err(say)?;
     let slave = sys::open_terminal_peer(master.as_fd()).map_err(say)?;
     if columns > 0 && rows > 0 {
@@ -44,8 +45,10 @@ pub(crate) fn by_its_name(slave: OwnedFd) -> OwnedFd {
 }
 
 /// Connects this process's standard streams to the terminal.
-pub(crate) fn take_over(slave: &OwnedFd) -> Result<(), String> {
-    let say = |error: nix::Error| format!("attach the terminal to the standard streams: {error}");
+pub(crate) fn take_over(slave: &OwnedFd) -> Result<(), SetupError> {
+    let say = |error: nix::Error| {
+        SetupError::during("attach the terminal to the standard streams", error)
+    };
     nix::unistd::dup2_stdin(slave).map_err(say)?;
     nix::unistd::dup2_stdout(slave).map_err(say)?;
     nix::unistd::dup2_stderr(slave).map_err(say)?;

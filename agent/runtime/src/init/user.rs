@@ -3,8 +3,8 @@
 use std::io;
 
 use oci_spec::runtime::Mount;
-use shoal_files::truncate::excerpt;
 
+use crate::error::{SetupError, UserError};
 use crate::rootfs::root_dir::Root;
 
 /// The largest accepted UID or GID, as in Docker. The kernel treats 4294967295 as "unchanged"
@@ -29,20 +29,22 @@ pub(crate) fn resolve(
     mounts: &[Mount],
     text: &str,
     additional: &[String],
-) -> Result<Identity, String> {
+) -> Result<Identity, SetupError> {
     let mounts: Vec<_> = mounts.iter().map(|mount| mount.destination().as_path()).collect();
-    let mut ignored = String::new();
+    let mut ignored = Vec::new();
     let mut read = |path| match root.read(path, &mounts) {
         Ok(text) => Ok(text),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         Err(error) => {
-            let why = why_ignored(&error).ok_or_else(|| format!("read {path}: {error}"))?;
-            ignored += &format!("; {path} was ignored: {why}");
-            Ok::<_, String>(String::new())
+            let why = why_ignored(&error)
+                .ok_or_else(|| SetupError::during(format!("read {path}"), error))?;
+            ignored.push((path, why));
+            Ok::<_, SetupError>(String::new())
         }
     };
     let (passwd, group) = (read("/etc/passwd")?, read("/etc/group")?);
-    resolve_in(&passwd, &group, text, additional).map_err(|error| error + &ignored)
+    resolve_in(&passwd, &group, text, additional)
+        .map_err(|source| SetupError::User { source, ignored })
 }
 
 /// Returns the reason to treat an unreadable file as empty, so that a container cannot block execs
@@ -65,7 +67,7 @@ fn resolve_in(
     group: &str,
     text: &str,
     additional: &[String],
-) -> Result<Identity, String> {
+) -> Result<Identity, UserError> {
     let (user, wanted_group) = match text.split_once(':') {
         // An empty group means no group, as in `-u 1000:$GROUP` with GROUP unset.
         Some((user, "")) => (user, None),
@@ -80,7 +82,7 @@ fn resolve_in(
         (Some(found), _) => found,
         (None, Some(uid)) => ("", uid, 0, "/"),
         (None, None) => {
-            return Err(format!("no user {:?} in the container's /etc/passwd", excerpt(user)));
+            return Err(UserError::UnknownUser(user.to_owned()));
         }
     };
     let gid = match wanted_group {
@@ -97,7 +99,7 @@ fn resolve_in(
     groups.sort_unstable();
     groups.dedup();
     if let Some(id) = groups.iter().chain([&uid, &gid]).find(|id| **id > HIGHEST_ID) {
-        return Err(format!("invalid ID {id} for user {text:?}: the maximum is {HIGHEST_ID}"));
+        return Err(UserError::IdOutOfRange { id: *id, user: text.to_owned(), max: HIGHEST_ID });
     }
     let home = if home.is_empty() { "/" } else { home }.to_owned();
     Ok(Identity { uid, gid, groups, home })
@@ -118,7 +120,7 @@ fn is_wanted(wanted: &str, number: Option<u32>, name: &str, id: u32) -> bool {
     number.map_or(name == wanted, |number| number == id)
 }
 
-fn group_id(file: &str, wanted: &str) -> Result<u32, String> {
+fn group_id(file: &str, wanted: &str) -> Result<u32, UserError> {
     if let Ok(number) = wanted.parse() {
         return Ok(number);
     }
@@ -126,7 +128,7 @@ fn group_id(file: &str, wanted: &str) -> Result<u32, String> {
         let mut fields = line.split(':');
         (fields.next()? == wanted).then(|| fields.nth(1)?.parse().ok()).flatten()
     });
-    named.ok_or_else(|| format!("no group {:?} in the container's /etc/group", excerpt(wanted)))
+    named.ok_or_else(|| UserError::UnknownGroup(wanted.to_owned()))
 }
 
 fn member_of(file: &str, user: &str) -> Vec<u32> {
@@ -174,7 +176,10 @@ mod tests {
         let both = format!("1:{none}");
         for text in [&none, "2147483648", &both, "user", "member", "1:none", "web"] {
             let refused = resolve_in(&passwd, &group, text, &[]);
-            assert!(refused.is_err_and(|why| why.contains("the maximum is 2147483647")), "{text}");
+            assert!(
+                refused.is_err_and(|why| why.to_string().contains("the maximum is 2147483647")),
+                "{text}"
+            );
         }
         assert!(resolve_in(PASSWD, GROUP, "1", &[none]).is_err());
         assert_eq!(resolve_in(PASSWD, GROUP, "2147483647", &[]).unwrap().uid, HIGHEST_ID);
@@ -188,8 +193,12 @@ mod tests {
 
     #[test]
     fn unknown_names_are_refused() {
-        assert!(resolve_in(PASSWD, GROUP, "nobody", &[]).unwrap_err().contains("nobody"));
-        assert!(resolve_in(PASSWD, GROUP, "web:none", &[]).unwrap_err().contains("none"));
+        assert!(
+            resolve_in(PASSWD, GROUP, "nobody", &[]).unwrap_err().to_string().contains("nobody")
+        );
+        assert!(
+            resolve_in(PASSWD, GROUP, "web:none", &[]).unwrap_err().to_string().contains("none")
+        );
         assert!(resolve_in(PASSWD, GROUP, "web", &["none".to_owned()]).is_err());
     }
 }

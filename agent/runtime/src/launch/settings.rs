@@ -7,6 +7,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use crate::cgroup;
+use crate::error::{Context, SetupError};
 use crate::init_config::IdRange;
 
 /// Configuration of a container's standard streams.
@@ -58,14 +59,12 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Opens the container's v2 cgroup, if it has one.
-    pub(crate) fn open_cgroup(&self) -> Result<Option<fs::File>, String> {
+    pub(crate) fn open_cgroup(&self) -> Result<Option<fs::File>, SetupError> {
         if self.cgroup.as_os_str().is_empty() {
             return Ok(None);
         }
         let opened = fs::File::open(&self.cgroup);
-        opened
-            .map(Some)
-            .map_err(|error| format!("cannot open cgroup {}: {error}", self.cgroup.display()))
+        opened.map(Some).with_context(|| format!("cannot open cgroup {}", self.cgroup.display()))
     }
 
     /// Opens the v2 cgroup's `cgroup.kill` file, if any. Call it early: on Linux 6.1 the container
@@ -88,7 +87,7 @@ impl Settings {
     /// Opens the v2 cgroup that the container's init is currently in. Init may have moved to a
     /// child cgroup, and a cgroup with controllers enabled for its children accepts no processes
     /// (cgroups(7), "no internal processes" rule).
-    pub(crate) fn open_cgroup_of(&self, init: libc::pid_t) -> Result<Option<fs::File>, String> {
+    pub(crate) fn open_cgroup_of(&self, init: libc::pid_t) -> Result<Option<fs::File>, SetupError> {
         let groups = fs::read_to_string(format!("/proc/{init}/cgroup")).unwrap_or_default();
         let own = groups.lines().find_map(|line| line.strip_prefix("0::")).map(Path::new);
         let below = own.and_then(|own| {
@@ -99,9 +98,7 @@ impl Settings {
             Some(below) if !self.cgroup.as_os_str().is_empty() => {
                 let path = self.cgroup.join(below);
                 let opened = fs::File::open(&path);
-                opened
-                    .map(Some)
-                    .map_err(|error| format!("cannot open cgroup {}: {error}", path.display()))
+                opened.map(Some).with_context(|| format!("cannot open cgroup {}", path.display()))
             }
             // Init has left the container's cgroup tree, which only a privileged container can do.
             _ => self.open_cgroup(),
@@ -109,10 +106,10 @@ impl Settings {
     }
 
     /// Moves this process, which must be single-threaded, into the container's v1 cgroups.
-    pub(crate) fn enter_v1_groups(&self) -> Result<(), String> {
+    pub(crate) fn enter_v1_groups(&self) -> Result<(), SetupError> {
         for file in &self.tasks {
             fs::write(file, "0")
-                .map_err(|error| format!("cannot join cgroup {}: {error}", file.display()))?;
+                .with_context(|| format!("cannot join cgroup {}", file.display()))?;
         }
         Ok(())
     }

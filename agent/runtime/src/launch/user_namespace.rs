@@ -11,6 +11,7 @@ use std::os::unix::net::UnixStream;
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::Uid;
 
+use crate::error::{Context, SetupError};
 use crate::init_config::IdRange;
 use crate::sys::{self, Forked};
 
@@ -33,8 +34,8 @@ pub(crate) fn owned(namespaces: u64) -> u64 {
 }
 
 /// Creates a user namespace mapped to `range`, and inside it the `namespaces` (`CLONE_*` flags).
-pub(crate) fn make(range: IdRange, namespaces: u64) -> Result<UserNamespace, String> {
-    let say = |error: std::io::Error| format!("cannot create a user namespace: {error}");
+pub(crate) fn make(range: IdRange, namespaces: u64) -> Result<UserNamespace, SetupError> {
+    let say = |error: std::io::Error| SetupError::during("cannot create a user namespace", error);
     let (mut here, there) = UnixStream::pair().map_err(say)?;
     let owners = [IdRange::OWNERS, range].map(any);
     let child = match sys::fork().map_err(say)? {
@@ -103,25 +104,25 @@ fn collect(
     pid: libc::pid_t,
     range: IdRange,
     namespaces: u64,
-) -> Result<UserNamespace, String> {
-    let hear = |child: &mut UnixStream, what: &str| {
+) -> Result<UserNamespace, SetupError> {
+    let hear = |child: &mut UnixStream, what: &'static str| {
         let mut code = [0; 4];
-        child.read_exact(&mut code).map_err(|error| format!("{what}: {error}"))?;
+        child.read_exact(&mut code).context(what)?;
         match i32::from_ne_bytes(code) {
             0 => Ok(()),
-            code => Err(format!("{what}: {}", std::io::Error::from_raw_os_error(code))),
+            code => Err(SetupError::during(what, std::io::Error::from_raw_os_error(code))),
         }
     };
     hear(child, "cannot create a user namespace")?;
     for (file, first) in [("uid_map", range.uid), ("gid_map", range.gid)] {
         fs::write(format!("/proc/{pid}/{file}"), format!("0 {first} {}\n", range.count))
-            .map_err(|error| format!("cannot set the {file} of a user namespace: {error}"))?;
+            .with_context(|| format!("cannot set the {file} of a user namespace"))?;
     }
-    child.write_all(&[1]).map_err(|error| format!("cannot create a user namespace: {error}"))?;
+    child.write_all(&[1]).context("cannot create a user namespace")?;
     hear(child, "cannot create namespaces in a user namespace")?;
     let open = |name: &str| {
         let path = format!("/proc/{pid}/ns/{name}");
-        File::open(&path).map_err(|error| format!("cannot open {path}: {error}"))
+        File::open(&path).with_context(|| format!("cannot open {path}"))
     };
     let others = OWNED.iter().filter(|(flag, _)| namespaces & flag.bits() as u64 != 0);
     Ok(UserNamespace {

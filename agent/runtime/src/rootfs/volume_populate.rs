@@ -26,6 +26,7 @@ use rustix::fs::{Dir, FlockOperation, flock};
 use shoal_files::Folder;
 use shoal_files::free_space::Room;
 
+use crate::error::{Context, SetupError};
 use crate::init::mounts::mount_layers;
 use crate::init_config::Rootfs;
 use crate::rootfs::upperdir_lock::{self, Mounted};
@@ -117,17 +118,15 @@ pub(crate) fn fill(
     volumes: &[VolumeFiles],
     at: &Path,
     remove: Remove,
-) -> Result<(), String> {
+) -> Result<(), SetupError> {
     let say = |volume: &VolumeFiles| {
-        let path = volume.files.display().to_string();
+        let path = volume.files.clone();
         move |error: io::Error| match error.raw_os_error() {
-            Some(libc::ELOOP | libc::ENOENT | libc::ENOTDIR) => {
-                format!(
-                    "cannot populate volume {path} from the image: another container is \
-                     modifying it"
-                )
-            }
-            _ => format!("cannot populate volume {path} from the image: {error}"),
+            Some(libc::ELOOP | libc::ENOENT | libc::ENOTDIR) => SetupError::VolumeModified(path),
+            _ => SetupError::during(
+                format!("cannot populate volume {} from the image", path.display()),
+                error,
+            ),
         }
     };
     let mut due = Vec::new();
@@ -144,7 +143,7 @@ pub(crate) fn fill(
     let notes: BTreeSet<&Path> = due.iter().map(|volume| volume.notes.as_path()).collect();
     let locks = notes
         .into_iter()
-        .map(|notes| lock(notes).map_err(|error| format!("lock {}: {error}", notes.display())));
+        .map(|notes| lock(notes).with_context(|| format!("lock {}", notes.display())));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
     apart(|| {
         let (mut image, mut room) = (None, Room::lenient());
@@ -173,11 +172,13 @@ pub(crate) fn fill(
 }
 
 /// Runs `work` on a dedicated thread, so that it can unshare its mount namespace.
-pub(crate) fn apart<T: Send>(work: impl FnOnce() -> Result<T, String> + Send) -> Result<T, String> {
+pub(crate) fn apart<T: Send>(
+    work: impl FnOnce() -> Result<T, SetupError> + Send,
+) -> Result<T, SetupError> {
     thread::scope(|scope| {
         let thread = thread::Builder::new().name("image".to_owned()).spawn_scoped(scope, work);
-        let thread = thread.map_err(|error| format!("start a thread: {error}"))?;
-        thread.join().unwrap_or_else(|_| Err("the image worker thread panicked".to_owned()))
+        let thread = thread.context("start a thread")?;
+        thread.join().unwrap_or_else(|_| Err(SetupError::WorkerPanicked))
     })
 }
 
@@ -196,9 +197,9 @@ pub(crate) struct Image {
 
 impl Image {
     /// Mounts the filesystem. Must be called on a dedicated thread (see [`apart`]).
-    pub(crate) fn mount(rootfs: &Rootfs, at: &Path) -> Result<Self, String> {
+    pub(crate) fn mount(rootfs: &Rootfs, at: &Path) -> Result<Self, SetupError> {
         let none = None::<&str>;
-        let say = |error: nix::Error| format!("mount the image: {error}");
+        let say = |error: nix::Error| SetupError::during("mount the image", error);
         unshare(CloneFlags::CLONE_NEWNS).map_err(say)?;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).map_err(say)?;
         // Create files with exactly the requested mode. After unshare, the umask is private to this
@@ -206,16 +207,16 @@ impl Image {
         nix::sys::stat::umask(nix::sys::stat::Mode::empty());
         let Rootfs::Overlay { lower, upper, .. } = rootfs;
         let mounted = upperdir_lock::claim(upper, LAYER_PATIENCE)
-            .map_err(|error| format!("lock {}: {error}", upper.display()))?;
+            .with_context(|| format!("lock {}", upper.display()))?;
         let layers: Vec<PathBuf> = std::iter::once(upper).chain(lower).cloned().collect();
         mount_layers(at, &layers, "")?;
-        let open = || {
+        let open = || -> io::Result<_> {
             let root = Folder::at(at)?;
             // Device nodes in the image must not open host devices.
             restrict_mount(root.as_fd(), MsFlags::MS_NODEV, false)?;
             Ok(root)
         };
-        let root = open().map_err(|error: io::Error| format!("open the image: {error}"))?;
+        let root = open().context("open the image")?;
         Ok(Self { root, at: at.to_owned(), _mounted: mounted })
     }
 }

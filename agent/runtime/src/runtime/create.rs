@@ -71,7 +71,7 @@ impl Runtime {
         let group = self.shared.cgroups.create(id, parent, limits)?;
         let joined = self.joined(&request)?;
         let settings = Self::settings(dir, &group, &request);
-        crate::init::hooks::write_bundle(dir, &request.spec).map_err(RuntimeError::Setup)?;
+        crate::init::hooks::write_bundle(dir, &request.spec)?;
         let plan = self.plan(request)?;
         let path = Plan::path(dir);
         let text = serde_json::to_vec(&plan)
@@ -163,7 +163,7 @@ impl Runtime {
     /// fewer can arrange.
     fn mounts_to_share(&self, id: &str) -> Result<fs::File, RuntimeError> {
         let mounts = self.namespace(id, "mnt")?.0;
-        let plan = Plan::read(&self.dir(id)).map_err(RuntimeError::Setup)?;
+        let plan = Plan::read(&self.dir(id))?;
         let may_mount =
             CapabilitySet::from_bits_retain(plan.capabilities).contains(CapabilitySet::SYS_ADMIN);
         let is_as_given = || {

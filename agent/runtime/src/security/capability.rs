@@ -71,17 +71,24 @@ pub(crate) fn bit(name: &str) -> Option<u32> {
     NAMES.iter().position(|known| *known == short).map(|position| position as u32)
 }
 
+/// A name that is not a Linux capability.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown capability {name:?}; see capabilities(7)")]
+pub struct UnknownCapability {
+    name: String,
+}
+
 /// Returns Docker's default set with `add` and `drop` applied. `ALL` stands for every capability.
 ///
 /// # Errors
 ///
 /// Returns an error for the first unknown name.
-pub fn set(add: &[String], drop: &[String]) -> Result<u64, String> {
+pub fn set(add: &[String], drop: &[String]) -> Result<u64, UnknownCapability> {
     let all = (1u64 << NAMES.len()) - 1;
     let is_all = |name: &String| name.eq_ignore_ascii_case("ALL");
     let bits = |names: &[String]| {
         names.iter().filter(|name| !is_all(name)).try_fold(0u64, |set, name| {
-            let unknown = || format!("unknown capability {name:?}; see capabilities(7)");
+            let unknown = || UnknownCapability { name: name.clone() };
             bit(name).map(|bit| set | 1 << bit).ok_or_else(unknown)
         })
     };

@@ -16,6 +16,7 @@ use super::client::Client;
 use super::exec_status::{self, PATIENCE, read_until};
 use super::stdio_relay::{Relay, Streams, Token};
 use super::{Pipes, Settings, StreamSettings, exit_status, make_pipe, wait_for};
+use crate::error::{Context, SetupError};
 use crate::init::process::{self, Crossing, ExecFailure, NOT_EXECUTABLE};
 use crate::init::{enter_user_namespace, terminal};
 use crate::init_config::{ExecMode, ExecRequest, ExecResult, Plan};
@@ -69,9 +70,9 @@ struct Failure {
     message: String,
 }
 
-impl From<String> for Failure {
-    fn from(message: String) -> Self {
-        Self { kind: shim_protocol::FAILED, message }
+impl From<SetupError> for Failure {
+    fn from(error: SetupError) -> Self {
+        Self { kind: shim_protocol::FAILED, message: error.to_string() }
     }
 }
 
@@ -88,12 +89,12 @@ struct Starting {
 impl Starting {
     /// Waits for the helper to exit. Returns the command's process, or `None` if the helper failed
     /// before forking it.
-    fn command(&self) -> Result<Option<Process>, String> {
+    fn command(&self) -> Result<Option<Process>, SetupError> {
         let found = sys::wait(self.helper.pid()).and_then(|_| {
             let pid = self.command.pid();
             pid.map(Process::child).transpose()
         });
-        found.map_err(|error| format!("cannot find the exec process: {error}"))
+        found.context("cannot find the exec process")
     }
 
     /// Kills the helper and, if it has been forked, the command.
@@ -129,12 +130,11 @@ fn exec(
     payload: &[u8],
 ) -> Result<Option<ExecResult>, Failure> {
     let begun = Instant::now();
-    let request: ExecRequest = serde_json::from_slice(payload)
-        .map_err(|error| format!("invalid exec request: {error}"))?;
+    let request: ExecRequest = serde_json::from_slice(payload).context("invalid exec request")?;
     let limit = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms));
     let until = limit.and_then(|limit| begun.checked_add(limit));
     let plan = Plan::read(&settings.dir)?;
-    let own = Root::own().and_then(|host| host.procfs()).map_err(|error| error.to_string())?;
+    let own = Root::own().and_then(|host| host.procfs()).map_err(SetupError::Io)?;
     let container = enter(settings, init, &plan)?;
     let starting = start(&container, &plan, &request, own)?;
     // An empty report means success, because the pipe is close-on-exec.
@@ -144,11 +144,7 @@ fn exec(
             let exit_code = 128 + libc::SIGKILL;
             return Ok(Some(ExecResult { exit_code, output: Vec::new(), timed_out: true }));
         }
-        return Err(
-            "timed out starting the command: a process in the container may have stopped it"
-                .to_owned()
-                .into(),
-        );
+        return Err(SetupError::ExecTimeout.into());
     };
     let command = starting.command()?;
     if let Some(ExecFailure { code, message }) = exec_status::failure(&failed) {
@@ -164,11 +160,11 @@ fn exec(
         return Err(Failure { kind: code, message });
     }
     let Some(process) = command else {
-        return Err("the exec process was killed before the command started".to_owned().into());
+        return Err(SetupError::ExecKilled.into());
     };
     // The shim blocks SIGCHLD, so an earlier signal is still pending.
-    let signals = sys::signal_fd(&[libc::SIGCHLD])
-        .map_err(|error| format!("cannot create a signalfd for SIGCHLD: {error}"))?;
+    let signals =
+        sys::signal_fd(&[libc::SIGCHLD]).context("cannot create a signalfd for SIGCHLD")?;
     let running = Running { process, streams: starting.streams, signals };
     match request.mode {
         ExecMode::Collect => collect(running, &request, until).map(Some).map_err(Failure::from),
@@ -204,20 +200,20 @@ fn start(
     plan: &Plan,
     request: &ExecRequest,
     own: Procfs,
-) -> Result<Starting, String> {
+) -> Result<Starting, SetupError> {
     let (failure, failure_in) = make_pipe()?;
     let settings =
         StreamSettings { terminal: request.terminal, stdin: request.stdin, stdin_once: true };
     let Pipes { inner, mut outer } = Pipes::new(settings)?;
     let terminal = match request.terminal {
         true => {
-            let root = Root::own().map_err(|error| format!("cannot open the rootfs: {error}"))?;
+            let root = Root::own().context("cannot open the rootfs")?;
             Some(terminal::open(&root, request.size)?)
         }
         false => None,
     };
     let cgroup = container.cgroup.as_ref().map(AsFd::as_fd);
-    let say = |error: std::io::Error| format!("cannot fork the exec process: {error}");
+    let say = |error: std::io::Error| SetupError::during("cannot fork the exec process", error);
     let command = Successor::expect().map_err(say)?;
     let Forked::Parent(helper) = sys::clone3(0, cgroup).map_err(say)? else {
         drop((outer, failure));
@@ -226,16 +222,19 @@ fn start(
             Some(terminal) => {
                 drop(inner);
                 if let Err(error) = terminal::take_over(&terminal.slave) {
-                    fail(failure_in, &ExecFailure { code: NOT_EXECUTABLE, message: error });
+                    fail(
+                        failure_in,
+                        &ExecFailure { code: NOT_EXECUTABLE, message: error.to_string() },
+                    );
                 }
                 drop(terminal.master);
             }
             None => inner.take_over(),
         }
-        let prepare = || {
+        let prepare = || -> Result<_, SetupError> {
             // Start a new session. The command inherits this process group and could signal all of
             // it from any PID namespace.
-            nix::unistd::setsid().map_err(|error| format!("cannot create a session: {error}"))?;
+            nix::unistd::setsid().context("cannot create a session")?;
             process::announce(plan, &own)?;
             container.leave_the_host(&failure_in)?;
             let prepared = process::prepare_exec(plan, request, container.root)?;
@@ -244,7 +243,7 @@ fn start(
         };
         let failed = match prepare() {
             Ok(prepared) => prepared.exec(Some(&crossing)),
-            Err(message) => ExecFailure { code: NOT_EXECUTABLE, message },
+            Err(error) => ExecFailure { code: NOT_EXECUTABLE, message: error.to_string() },
         };
         fail(failure_in, &failed)
     };
@@ -281,7 +280,7 @@ struct Entered {
 /// Joins the container's v1 cgroups and its UTS, IPC, network and mount namespaces, and opens the
 /// rest. Uses namespace files, because a pidfd has no namespaces once init's main thread has
 /// exited.
-fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, String> {
+fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, SetupError> {
     settings.enter_v1_groups()?;
     let cgroup = settings.open_cgroup_of(init.pid())?;
     let root = rustix::fs::stat(settings.dir.join(super::BARE_ROOT)).ok();
@@ -305,25 +304,25 @@ fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, St
         now.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;
         Ok(entered)
     };
-    enter().map_err(|error: std::io::Error| format!("cannot enter the container: {error}"))
+    enter().context("cannot enter the container")
 }
 
 impl Entered {
     /// Enters the cgroup namespace, which hides the shim's cgroup, and closes all host descriptors
     /// before any container path is resolved (CVE-2024-21626).
-    fn leave_the_host(&self, report: &OwnedFd) -> Result<(), String> {
+    fn leave_the_host(&self, report: &OwnedFd) -> Result<(), SetupError> {
         setns(&self.cgroups, CloneFlags::CLONE_NEWCGROUP)
-            .map_err(|error| format!("cannot enter the container's cgroup namespace: {error}"))?;
+            .context("cannot enter the container's cgroup namespace")?;
         let users = self.users.as_ref().unwrap_or(&self.pids);
         sys::close_others(&[self.pids.as_fd(), users.as_fd(), report.as_fd()])
-            .map_err(|error| format!("cannot close host file descriptors: {error}"))
+            .context("cannot close host file descriptors")
     }
 
     /// Enters the PID namespace for future children, then the user namespace, which drops all
     /// privileges beyond the container's.
-    fn enter_for_good(&self) -> Result<(), String> {
+    fn enter_for_good(&self) -> Result<(), SetupError> {
         setns(&self.pids, CloneFlags::CLONE_NEWPID)
-            .map_err(|error| format!("cannot enter the container's pid namespace: {error}"))?;
+            .context("cannot enter the container's pid namespace")?;
         self.users.as_ref().map_or(Ok(()), |users| enter_user_namespace(users.as_fd()))
     }
 }
@@ -339,13 +338,13 @@ fn collect(
     running: Running,
     request: &ExecRequest,
     until: Option<Instant>,
-) -> Result<ExecResult, String> {
+) -> Result<ExecResult, SetupError> {
     let room = request.max_output.min(MAX_COLLECTED);
     let mut output = running.streams.output;
     for pipe in output.iter().flatten() {
         // Use non-blocking reads, because the container can also read the pipe and consume the data
         // after `poll`.
-        fcntl(pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| error.to_string())?;
+        fcntl(pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     }
     let mut kept = Vec::new();
     let mut timed_out = false;
@@ -418,12 +417,12 @@ fn carry(
     running: Running,
     request: &ExecRequest,
     client: Option<UnixStream>,
-) -> Result<(), String> {
-    let mut relay = Relay::new(running.streams, None).map_err(|error| error.to_string())?;
+) -> Result<(), SetupError> {
+    let mut relay = Relay::new(running.streams, None)?;
     relay.input_once = true;
     if let Some(client) = client.and_then(|client| Client::new(client, request.stdin).ok()) {
         let process = running.process.try_clone();
-        relay.follows_client = Some(process.map_err(|error| error.to_string())?);
+        relay.follows_client = Some(process?);
         relay.attach(client);
     }
     loop {

@@ -36,7 +36,7 @@ pub(super) fn a_start_waits_for_copies_but_not_for_ever(fixture: &Fixture) {
     let rootfs = request.rootfs.clone();
     let archive = Archive::Unpack { path: "/tmp".into(), keep_owners: false, must_be_folder: true };
     let files = || {
-        Ok(StoppedFiles {
+        Ok::<_, std::convert::Infallible>(StoppedFiles {
             rootfs: rootfs.clone(),
             mounts: Vec::new(),
             covered: Vec::new(),

@@ -115,7 +115,7 @@ pub(crate) fn check(
     spec::build(options).map_err(|error| error.to_string())?;
     let security = security::parse(&spec.security)?;
     shoal_runtime::check_seccomp(&security.seccomp).map_err(|error| error.to_string())?;
-    capability::set(&spec.cap_add, &spec.cap_drop)?;
+    capability::set(&spec.cap_add, &spec.cap_drop).map_err(|error| error.to_string())?;
     if !spec.stop_signal.is_empty() && signal::parse(&spec.stop_signal).is_none() {
         return Err(format!("{:?} is no signal", spec.stop_signal));
     }
@@ -418,8 +418,9 @@ pub(crate) fn renew_files(
 
 /// Those that it has, bit n for capability n.
 pub(super) fn capabilities(spec: &ContainerSpec) -> Result<u64, String> {
-    match spec.privileged {
+    let set = match spec.privileged {
         true => capability::set(&["ALL".to_owned()], &spec.cap_drop),
         false => capability::set(&spec.cap_add, &spec.cap_drop),
-    }
+    };
+    set.map_err(|error| error.to_string())
 }

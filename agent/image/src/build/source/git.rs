@@ -36,6 +36,19 @@ command -v git >/dev/null && exec git "$@"
 echo "git not found on this host; install it" >&2; exit 1"#;
 const LOOK_AT_DISK: Duration = Duration::from_millis(100);
 
+/// An invalid query string in a Git URL.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum QueryError {
+    #[error(
+        "unknown query parameter {} in Git URL; valid values: ref, branch, tag, commit, subdir, \
+         keep-git-dir and submodules",
+        excerpt(.0)
+    )]
+    UnknownParameter(String),
+    #[error("conflicting values in Git URL: {} and {}", excerpt(.0), excerpt(.1))]
+    Conflict(String, String),
+}
+
 /// A parsed Git repository URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::build) struct Repository {
@@ -51,7 +64,7 @@ pub(in crate::build) struct Repository {
     /// Whether to fetch submodules.
     has_parts: bool,
     /// An error in the URL's query string, reported when cloning.
-    wrong: Option<String>,
+    wrong: Option<QueryError>,
 }
 
 impl Repository {
@@ -105,7 +118,7 @@ impl Repository {
     }
 
     /// Applies a query parameter. Fails if it is unknown or conflicts with an earlier value.
-    fn ask(&mut self, name: &str, value: String) -> Result<(), String> {
+    fn ask(&mut self, name: &str, value: String) -> Result<(), QueryError> {
         let (field, value) = match name {
             "ref" => (&mut self.reference, value),
             "branch" => (&mut self.reference, format!("refs/heads/{value}")),
@@ -120,19 +133,13 @@ impl Repository {
                 self.has_parts = is_true(&value);
                 return Ok(());
             }
-            _ => {
-                let known = "ref, branch, tag, commit, subdir, keep-git-dir and submodules";
-                let name = excerpt(name);
-                return Err(format!(
-                    "unknown query parameter {name} in Git URL; valid values: {known}"
-                ));
-            }
+            _ => return Err(QueryError::UnknownParameter(name.to_owned())),
         };
         let old = std::mem::replace(field, value);
         if old.is_empty() || old == *field {
             return Ok(());
         }
-        Err(format!("conflicting values in Git URL: {} and {}", excerpt(&old), excerpt(field)))
+        Err(QueryError::Conflict(old, field.clone()))
     }
 
     /// Returns the URL to fetch and any credentials removed from it.

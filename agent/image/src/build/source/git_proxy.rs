@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::registry::Reach;
+use crate::registry::{Near, Reach};
 
 /// Maximum number of unauthenticated connections. The oldest is dropped when the limit is reached,
 /// which is safe because Git authenticates immediately.
@@ -41,6 +41,25 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Maximum size in bytes of an upstream proxy's response header.
 const LONGEST: usize = 8 << 10;
 
+/// A failure to connect to the destination that Git requested.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error(transparent)]
+    Blocked(#[from] Near),
+    #[error("invalid host {host:?}")]
+    InvalidHost { host: String },
+    #[error("timed out connecting to {host}")]
+    Timeout { host: String },
+    #[error("{host}: {source}")]
+    Server { host: String, source: io::Error },
+    #[error("only http:// proxies are supported for Git repositories")]
+    UnsupportedProxy,
+    #[error("proxy {host}: {source}")]
+    Proxy { host: String, source: io::Error },
+    #[error("proxy {host} refused to connect to {target}: HTTP status {status}")]
+    ProxyRefused { host: String, target: String, status: String },
+}
+
 /// A running proxy, which stops when dropped.
 pub(in crate::build) struct Gate {
     port: u16,
@@ -54,7 +73,7 @@ struct Way {
     reach: Reach,
     /// The upstream proxies configured by the operator.
     proxies: Matcher,
-    refused: Mutex<Option<String>>,
+    refused: Mutex<Option<ConnectError>>,
 }
 
 impl Gate {
@@ -81,7 +100,12 @@ impl Gate {
 
     /// Returns the reason for the most recent connection failure, which SOCKS cannot convey to Git.
     pub(in crate::build) fn refused(&self) -> Option<String> {
-        self.way.refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.way
+            .refused
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_ref()
+            .map(ToString::to_string)
     }
 }
 
@@ -131,7 +155,7 @@ impl Way {
     async fn pass(&self, mut client: TcpStream) -> io::Result<()> {
         let (host, port) = tokio::time::timeout(PATIENCE, wanted(&mut client)).await??;
         let connected = tokio::time::timeout(PATIENCE, self.connect(&host, port)).await;
-        match connected.unwrap_or_else(|_| Err(format!("timed out connecting to {host}"))) {
+        match connected.unwrap_or_else(|_| Err(ConnectError::Timeout { host: host.clone() })) {
             Ok(mut server) => {
                 client.write_all(&answer(DONE)).await?;
                 copy_bidirectional(&mut client, &mut server).await.map(drop)
@@ -159,25 +183,25 @@ impl Way {
         if is_git { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
     }
 
-    async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, String> {
-        self.reach.check(host).map_err(|near| near.to_string())?;
+    async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, ConnectError> {
+        self.reach.check(host)?;
         let target = match host.contains(':') {
             true => format!("[{host}]:{port}"),
             false => format!("{host}:{port}"),
         };
         let scheme = if port == 80 { "http" } else { "https" };
         let url = Uri::builder().scheme(scheme).authority(target.as_str()).path_and_query("/");
-        let url = url.build().map_err(|_| format!("invalid host {host:?}"))?;
+        let url = url.build().map_err(|_| ConnectError::InvalidHost { host: host.to_owned() })?;
         if let Some(proxy) = self.proxies.intercept(&url) {
             return tunnel(&proxy, &target).await;
         }
-        let say = |error: io::Error| format!("{host}: {error}");
+        let say = |source| ConnectError::Server { host: host.to_owned(), source };
         let found = self.reach.find(host).await.map_err(say)?;
         let addresses: Vec<SocketAddr> =
             found.iter().map(|address| SocketAddr::new(address.ip(), port)).collect();
         let server = TcpStream::connect(&addresses[..]).await.map_err(say)?;
         let peer = server.peer_addr().map_err(say)?;
-        self.reach.check_peer(Some(peer)).map_err(|near| near.to_string())?;
+        self.reach.check_peer(Some(peer))?;
         Ok(server)
     }
 }
@@ -219,12 +243,12 @@ fn answer(code: u8) -> [u8; 10] {
 }
 
 /// Opens a CONNECT tunnel through the upstream proxy (RFC 9110, section 9.3.6).
-async fn tunnel(proxy: &Intercept, target: &str) -> Result<TcpStream, String> {
+async fn tunnel(proxy: &Intercept, target: &str) -> Result<TcpStream, ConnectError> {
     let own = proxy.uri();
     let (Some("http"), Some(host)) = (own.scheme_str(), own.host()) else {
-        return Err("only http:// proxies are supported for Git repositories".to_owned());
+        return Err(ConnectError::UnsupportedProxy);
     };
-    let say = |error: io::Error| format!("proxy {host}: {error}");
+    let say = |source| ConnectError::Proxy { host: host.to_owned(), source };
     let address = (host.trim_matches(['[', ']']), own.port_u16().unwrap_or(80));
     let mut server = TcpStream::connect(address).await.map_err(say)?;
     let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n").into_bytes();
@@ -243,7 +267,11 @@ async fn tunnel(proxy: &Intercept, target: &str) -> Result<TcpStream, String> {
     let status = String::from_utf8_lossy(head.get(9..12).unwrap_or_default()).into_owned();
     match status.as_str() {
         "200" => Ok(server),
-        _ => Err(format!("proxy {host} refused to connect to {target}: HTTP status {status}")),
+        _ => Err(ConnectError::ProxyRefused {
+            host: host.to_owned(),
+            target: target.to_owned(),
+            status,
+        }),
     }
 }
 

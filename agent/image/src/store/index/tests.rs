@@ -126,7 +126,7 @@ fn what_is_written_is_what_is_read() {
     let text = serde_json::to_vec(&index).unwrap();
     assert_eq!(Index::read(&text).unwrap(), index);
     assert!(Index::read(&text[1..]).is_err());
-    let other = Index::read(br#"{"version":1,"images":[]}"#).unwrap_err();
+    let other = Index::read(br#"{"version":1,"images":[]}"#).unwrap_err().to_string();
     assert!(other.contains("another version") && !other.contains("damaged"), "{other}");
 }
 
