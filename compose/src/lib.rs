@@ -99,7 +99,7 @@ pub fn load(
     options: &LoadOptions<'_>,
     read: ReadFile<'_>,
 ) -> Result<Loaded, Errors> {
-    let mut project = resolve(files, options, (read, read))?;
+    let mut project = resolve(files, options, read)?;
     let warnings = project.log.finish()?;
     Ok(Loaded { project, warnings })
 }
@@ -113,7 +113,7 @@ pub fn load_stack(
     options: &LoadOptions<'_>,
     read: ReadFile<'_>,
 ) -> Result<Stack, Errors> {
-    let mut project = resolve(files, options, (read, read))?;
+    let mut project = resolve(files, options, read)?;
     let mut log = std::mem::take(&mut project.log);
     if log.is_too_large() {
         return Err(log.finish().err().unwrap_or_default());
@@ -141,23 +141,11 @@ pub fn variables(
     loader.log.finish().map(|_| variables)
 }
 
-/// As [`Stack::written_paths`], before any file is read that a service names; as far as the files can be understood.
-#[must_use]
-pub fn written_paths(
-    files: Vec<SourceFile>,
-    options: &LoadOptions<'_>,
-    read: ReadFile<'_>,
-) -> Vec<(String, String)> {
-    let project = resolve(files, options, (read, &|_| Ok(String::new())));
-    project.map(|project| stack::written(&project)).unwrap_or_default()
-}
-
-/// What is wrong is in the project's log, but for what is no YAML at all. `read` is for further compose files,
-/// `read_named` for those that services name.
+/// Merges `files` into a project. Fails only on invalid or empty YAML; other errors go to the project's log.
 fn resolve(
     files: Vec<SourceFile>,
     options: &LoadOptions<'_>,
-    (read, read_named): (ReadFile<'_>, ReadFile<'_>),
+    read: ReadFile<'_>,
 ) -> Result<Project, Errors> {
     let mut loader = Loader::new(read);
     let parsed: Vec<_> = files.into_iter().map(|file| loader.parse(file)).collect();
@@ -183,5 +171,5 @@ fn resolve(
     }
     let Loader { log, environments, .. } = loader;
     let folder = options.working_dir;
-    Ok(Project::new(root, name, options.profiles, folder, environments, log, read_named))
+    Ok(Project::new(root, name, options.profiles, folder, environments, log, read))
 }

@@ -192,9 +192,6 @@ impl Cli {
         if let Some(folder) = docker_config::folder(&words) {
             crate::host::credentials::look_in(folder);
         }
-        if let Some(host) = docker_config::host(&words) {
-            crate::host::untrusted_path::ask(&host);
-        }
         let command = bool_flag::taught(lazy_args::made_for(&words, Self::command));
         docker_config::add_prune_filters(&command, &mut words);
         let command = docker_config::usual(command, &words);
@@ -234,7 +231,6 @@ impl Command {
 }
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
-    crate::host::untrusted_path::ask(&cli.host);
     // These need no agent.
     match &cli.command {
         Command::Version(args) => return info::version(&cli.host, args).await,
@@ -279,7 +275,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 async fn dispatch(
     client: &mut Client,
     command: Command,
-    load: Option<stack::Loaded>,
+    load: Option<stack::Stack>,
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::Version(_)

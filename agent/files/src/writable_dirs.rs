@@ -1,7 +1,9 @@
-//! The list of the host's folders that containers of a node have been able to write to. A link in one may be a container's,
-//! also long after that has gone, and nothing of the link itself tells: a container's root is the host's.
+//! The list of host directories that a node's containers have had write access to. A symlink in such a directory may
+//! have been planted by a container, even one that is long gone. Its owner proves nothing, because a container's
+//! root user is the host's.
 //!
-//! The agent adds to it where it makes a container's mounts, and `ctl` reads it (docs/decisions/0034).
+//! The agent extends the list when it prepares a container's mounts, and consults it for mount sources, build contexts
+//! and `cp` (docs/decisions/0034).
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -21,8 +23,6 @@ const LONGEST_PART: usize = 512;
 
 const FOLDER: u8 = b'w';
 const GUARDED: u8 = b'g';
-const SINGLE_FILE: u8 = b'f';
-const PROJECT: u8 = b'p';
 const SOURCE: u8 = b's';
 const PRIOR_LINK: u8 = b'l';
 /// After each half of such an entry. No text has it (RFC 3629).
@@ -35,10 +35,6 @@ pub struct Written {
     pub folders: BTreeSet<PathBuf>,
     /// Parts of them, or all of one, that it was kept from, as by a mount over them.
     pub guarded: BTreeSet<PathBuf>,
-    /// Regular files that one could write to, as they were mounted by themselves.
-    pub files: BTreeSet<PathBuf>,
-    /// Folders whose compose files the operator has taken for his own, written or not (docs/decisions/0035).
-    pub projects: BTreeSet<PathBuf>,
     /// Sources of mounts that have links on their way, as they were written, each with a place that it was let lead to
     /// (docs/decisions/0037).
     pub sources: BTreeSet<(String, String)>,
@@ -74,8 +70,6 @@ impl Written {
             match entry {
                 [FOLDER, rest @ ..] => written.folders.insert(path(rest)),
                 [GUARDED, rest @ ..] => written.guarded.insert(path(rest)),
-                [SINGLE_FILE, rest @ ..] => written.files.insert(path(rest)),
-                [PROJECT, rest @ ..] => written.projects.insert(path(rest)),
                 [SOURCE, rest @ ..] => pair(rest).is_some_and(|one| written.sources.insert(one)),
                 [PRIOR_LINK, rest @ ..] => {
                     pair(rest).is_some_and(|one| written.prior_links.insert(one))
@@ -90,12 +84,7 @@ impl Written {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for (kind, paths) in [
-            (FOLDER, &self.folders),
-            (GUARDED, &self.guarded),
-            (SINGLE_FILE, &self.files),
-            (PROJECT, &self.projects),
-        ] {
+        for (kind, paths) in [(FOLDER, &self.folders), (GUARDED, &self.guarded)] {
             for path in paths {
                 bytes.extend([0, kind]);
                 // No path has a zero, and what follows one would be another entry.
@@ -133,8 +122,6 @@ impl Written {
             prior_links: prior.cloned().collect(),
             folders: &self.folders - &other.folders,
             guarded: &guarded - &other.guarded,
-            files: &self.files - &other.files,
-            projects: &self.projects - &other.projects,
             sources: &self.sources - &other.sources,
         }
     }
@@ -148,13 +135,7 @@ impl Written {
                 .map(Path::to_owned)
                 .collect()
         };
-        Self {
-            folders: of(&self.folders),
-            guarded: of(&self.guarded),
-            files: of(&self.files),
-            projects: of(&self.projects),
-            ..Self::default()
-        }
+        Self { folders: of(&self.folders), guarded: of(&self.guarded), ..Self::default() }
     }
 
     /// Whether whoever may have made a link had all of the place that it leads to. Neither path passes a link.
@@ -175,8 +156,6 @@ impl Written {
     pub fn extend(&mut self, other: Self) {
         self.folders.extend(other.folders);
         self.guarded.extend(other.guarded);
-        self.files.extend(other.files);
-        self.projects.extend(other.projects);
         self.sources.extend(other.sources);
         self.prior_links.extend(other.prior_links);
     }
@@ -184,7 +163,7 @@ impl Written {
     /// Paths of all kinds.
     #[must_use]
     pub fn count(&self) -> usize {
-        let paths = [&self.folders, &self.guarded, &self.files, &self.projects];
+        let paths = [&self.folders, &self.guarded];
         paths.map(BTreeSet::len).iter().sum::<usize>() + self.sources.len() + self.prior_links.len()
     }
 }
@@ -245,8 +224,6 @@ mod tests {
         let of = |folder: &str| Written {
             folders: [folder.into()].into(),
             guarded: [Path::new(folder).join("a\nb")].into(),
-            files: [Path::new(folder).join("file")].into(),
-            projects: [folder.into()].into(),
             sources: [("/link".to_owned(), folder.to_owned())].into(),
             ..Written::default()
         };

@@ -71,21 +71,6 @@ pub(crate) fn folder(words: &[OsString]) -> Option<PathBuf> {
     None
 }
 
-/// The agent, as far as it can be told before the words are understood: its list says by which links the settings are read.
-pub(crate) fn host(words: &[OsString]) -> Option<String> {
-    let mut words = words.iter().filter_map(|word| word.to_str());
-    while let Some(word) = words.next() {
-        let value = match word {
-            "-H" | "--host" => words.next(),
-            _ => ["--host=", "-H=", "-H"].iter().find_map(|option| word.strip_prefix(option)),
-        };
-        if let Some(host) = value.filter(|host| host.starts_with("unix://")) {
-            return Some(host.to_owned());
-        }
-    }
-    std::env::var("SHOAL_HOST").ok()
-}
-
 /// The command as the user's settings have it. `words`: as typed.
 pub(crate) fn usual(root: Command, words: &[OsString]) -> Command {
     let path = unsupported::path(&root, words);

@@ -7,7 +7,6 @@ mod deploy;
 mod files;
 mod here;
 mod push;
-mod trust;
 mod variables;
 mod volumes;
 mod written;
@@ -15,6 +14,7 @@ mod written;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+pub(super) use shoal_compose::Stack;
 use shoal_proto::v1::{
     ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest, RemoveStackRequest,
     StackSummary, WatchRequest,
@@ -32,7 +32,6 @@ use crate::ui::listing::{Row, Table};
 use crate::ui::natural_sort::natural;
 use crate::ui::output;
 use crate::ui::rollout_progress::until_gone;
-pub(super) use files::Loaded;
 use volumes::Volumes;
 
 #[derive(Debug, Subcommand)]
@@ -46,8 +45,6 @@ pub(crate) enum Command {
     Push(push::Push),
     /// Show what compose files say together, with everything resolved; needs no agent
     Config(config::Config),
-    /// Take a folder's compose file without -f, although containers have been able to write there
-    Trust(trust::Trust),
     /// List the stacks
     #[command(visible_alias = "list")]
     Ls(Ids),
@@ -90,7 +87,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Reads the files that it is about: what is wrong with them is told whether or not an agent is there.
-    pub(super) fn load(&self) -> anyhow::Result<Option<Loaded>> {
+    pub(super) fn load(&self) -> anyhow::Result<Option<Stack>> {
         match self {
             Self::Deploy(args) => args.load().map(Some),
             Self::Build(args) => args.load().map(Some),
@@ -103,15 +100,14 @@ impl Command {
 pub(super) async fn run(
     client: &mut Client,
     command: Command,
-    loaded: Option<Loaded>,
+    loaded: Option<Stack>,
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::Deploy(args) => deploy::run(client, &args, read(loaded)?).await,
-        Command::Build(args) => args.run(client, &read(loaded)?.stack).await,
-        Command::Push(args) => args.run(client, &read(loaded)?.stack).await,
+        Command::Build(args) => args.run(client, &read(loaded)?).await,
+        Command::Push(args) => args.run(client, &read(loaded)?).await,
         // It was done before there was a client.
         Command::Config(_) => Ok(ExitCode::SUCCESS),
-        Command::Trust(args) => args.run(client).await,
         Command::Ls(ids) => ls(client, &ids).await,
         Command::Ps { stack, listing } => {
             let request = ListTasksRequest { stack, ..ListTasksRequest::default() };
@@ -134,7 +130,7 @@ pub(super) async fn run(
     }
 }
 
-fn read(loaded: Option<Loaded>) -> anyhow::Result<Loaded> {
+fn read(loaded: Option<Stack>) -> anyhow::Result<Stack> {
     loaded.ok_or_else(|| anyhow::anyhow!("no file was read"))
 }
 

@@ -1,6 +1,7 @@
-//! How `ctl` comes to a file of this host's that it reads or writes for containers, images and builds. The path may pass a folder
-//! that is somebody else's to write to: a container's, or that of a Dockerfile's people. No link there leads out of it, or they
-//! would say what is read for them, and where is written what they have made (docs/decisions/0034).
+//! Opens the host files that `ctl` reads or writes for containers, images and builds.
+//!
+//! A path may pass through an untrusted directory: a volume, a build context or a build's output. A symlink in such a
+//! directory is followed only while it stays inside. Otherwise its author could choose which host file is accessed.
 
 mod walk;
 
@@ -8,32 +9,17 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use shoal_files::Folder;
 use shoal_files::shared_dirs::is_hosts_own;
-use shoal_files::writable_dirs::{self, Written};
 
 pub(crate) use walk::{Found, How, leads_out, planted};
 use walk::{Identity, Rules};
 
-/// That of the socket which is used where none is named.
-const USUAL_RUN_DIR: &str = "/run/shoal";
-
 /// Bytes of the largest text: whoever writes it says how long it is.
 const MOST_TEXT: u64 = 10 << 20;
 
-static RUN_DIR: Mutex<Option<PathBuf>> = Mutex::new(None);
-
-/// Says which agent is asked, by the URL of its socket.
-pub(crate) fn ask(host: &str) {
-    let socket =
-        host.strip_prefix("unix://").map(|path| fs::canonicalize(path).unwrap_or(path.into()));
-    *RUN_DIR.lock().unwrap_or_else(PoisonError::into_inner) =
-        socket.as_deref().and_then(Path::parent).map(Path::to_owned);
-}
-
-/// Those folders: all that this host's agent has listed, volumes, and those that a command knows of.
+/// The untrusted directories: all volumes, plus the directories that a command adds.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Foreign {
     /// Some may be yet to be made.
@@ -61,19 +47,6 @@ impl Foreign {
         Self { named: Vec::new(), trusted: folders.map(Path::to_owned).collect() }
     }
 
-    /// For the files that say which project it is: by the nearest that the agent lists around each folder (docs/decisions/0035).
-    ///
-    /// # Errors
-    /// The list can't be read.
-    pub(crate) fn of_listed_projects(folders: &[&Path]) -> io::Result<Self> {
-        let projects = listed()?.projects;
-        let nearest = |folder: &&Path| {
-            let real = folder.canonicalize().ok()?;
-            real.ancestors().find(|folder| projects.contains(*folder)).map(Path::to_owned)
-        };
-        Ok(Self { named: Vec::new(), trusted: folders.iter().filter_map(nearest).collect() })
-    }
-
     /// Holds what the path means, or the place for it.
     ///
     /// # Errors
@@ -81,7 +54,6 @@ impl Foreign {
     pub(crate) fn find(&self, path: &Path, how: How) -> io::Result<Found> {
         let around = self.trusted.iter().flat_map(|folder| folder.ancestors());
         let known = Known {
-            written: listed()?,
             named: self.named.iter().filter_map(|folder| identity(folder)).collect(),
             trusted: around.filter_map(identity).collect(),
         };
@@ -141,45 +113,19 @@ pub(crate) fn read_text(file: impl Read) -> io::Result<Vec<u8>> {
     read_all(file, MOST_TEXT)?.ok_or_else(too_large)
 }
 
-/// Read anew each time: a container may have begun since.
-fn listed() -> io::Result<Written> {
-    let read = |dir: &Path| {
-        let file = dir.join(writable_dirs::FILE);
-        match Written::read(&file) {
-            // Nor may he use that agent's socket.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(Written::default()),
-            read => read.map_err(|error| io::Error::other(format!("{}: {error}", file.display()))),
-        }
-    };
-    // The socket may be one that is forwarded from another host.
-    let mut written = read(Path::new(USUAL_RUN_DIR))?;
-    let asked = RUN_DIR.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    if let Some(dir) = asked.filter(|dir| dir != Path::new(USUAL_RUN_DIR)) {
-        let mut more = read(&dir)?;
-        // In a folder such as /tmp it may be a stranger's.
-        if !fs::metadata(&dir).is_ok_and(|dir| dir.mode() & 0o002 == 0) {
-            more.projects.clear();
-        }
-        written.extend(more);
-    }
-    Ok(written)
-}
-
 fn identity(folder: &Path) -> Option<Identity> {
     fs::metadata(folder).ok().map(|found| (found.dev(), found.ino()))
 }
 
 /// What holds for one walk.
 struct Known {
-    written: Written,
     named: Vec<Identity>,
     trusted: Vec<Identity>,
 }
 
 impl Rules for Known {
     fn is_foreign(&self, folder: &Path, identity: Identity) -> bool {
-        let is_written = self.written.folders.contains(folder)
-            || self.named.contains(&identity)
+        let is_written = self.named.contains(&identity)
             || is_volume(folder)
             // With `--ipc host`, which is no mount of theirs.
             || folder == Path::new("/dev/shm");
@@ -188,20 +134,6 @@ impl Rules for Known {
         };
         is_written && !self.trusted.contains(&identity) && !is_hosts()
     }
-
-    fn is_guarded(&self, path: &Path) -> bool {
-        self.written.guarded.contains(path)
-    }
-
-    fn has_guarded_part(&self, folder: &Path) -> bool {
-        let mut from = self.written.guarded.range(folder.to_owned()..);
-        from.next().is_some_and(|part| part.starts_with(folder))
-    }
-}
-
-/// Whether a container has had that very file mounted, to write to. Of a path without links.
-pub(crate) fn is_written_file(path: &Path) -> io::Result<bool> {
-    Ok(listed()?.files.contains(path))
 }
 
 /// Of a path without links.

@@ -14743,37 +14743,6 @@ pub mod volumes_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TrustProjectsRequest {
-    /// Absolute paths without links.
-    #[prost(bytes = "vec", repeated, tag = "1")]
-    pub folders: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// Takes them off the list instead, with all that are in them.
-    #[prost(bool, tag = "2")]
-    pub revoke: bool,
-}
-impl ::prost::Name for TrustProjectsRequest {
-    const NAME: &'static str = "TrustProjectsRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.TrustProjectsRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.TrustProjectsRequest".into()
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TrustProjectsResponse {}
-impl ::prost::Name for TrustProjectsResponse {
-    const NAME: &'static str = "TrustProjectsResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.TrustProjectsResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.TrustProjectsResponse".into()
-    }
-}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContainerRestartPolicy {
     #[prost(enumeration = "ContainerRestart", tag = "1")]
@@ -17017,32 +16986,6 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "CopyToContainer"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Lists folders of this host as projects': ctl takes the compose files that it finds
-        /// there, although containers may have written them (docs/decisions/0035).
-        pub async fn trust_projects(
-            &mut self,
-            request: impl tonic::IntoRequest<super::TrustProjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TrustProjectsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/shoal.v1.Containers/TrustProjects",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "TrustProjects"));
-            self.inner.unary(req, path, codec).await
-        }
     }
 }
 /// Generated server implementations.
@@ -17315,15 +17258,6 @@ pub mod containers_server {
             request: tonic::Request<tonic::Streaming<super::CopyToContainerRequest>>,
         ) -> std::result::Result<
             tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        >;
-        /// Lists folders of this host as projects': ctl takes the compose files that it finds
-        /// there, although containers may have written them (docs/decisions/0035).
-        async fn trust_projects(
-            &self,
-            request: tonic::Request<super::TrustProjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TrustProjectsResponse>,
             tonic::Status,
         >;
     }
@@ -18720,51 +18654,6 @@ pub mod containers_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/shoal.v1.Containers/TrustProjects" => {
-                    #[allow(non_camel_case_types)]
-                    struct TrustProjectsSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::TrustProjectsRequest>
-                    for TrustProjectsSvc<T> {
-                        type Response = super::TrustProjectsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TrustProjectsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::trust_projects(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TrustProjectsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

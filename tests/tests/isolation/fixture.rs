@@ -123,6 +123,11 @@ impl Lab {
         self.ctl(&[&["run", "--rm"][..], options, &[&self.plain()], command].concat())
     }
 
+    /// Runs a container that bind-mounts the host path `source` read-only.
+    pub(crate) fn run_with_mount(&self, source: &str) -> Output {
+        self.run(&["-v", &format!("{source}:/mounted:ro")], &["true"])
+    }
+
     /// A container of the plain image that stays.
     pub(crate) fn start(&self, name: &str, options: &[&str], command: &[&str]) {
         let front = ["run", "-d", "--name", name, "--init"];

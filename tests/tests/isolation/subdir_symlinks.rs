@@ -46,12 +46,8 @@ fn a_part_of_a_project_is_the_containers_however_it_is_mounted() {
         let mounts: Vec<&str> = mounts.split(' ').collect();
         let linked = lab.run(&mounts, &["ln", "-s", "../key", "/out/link"]);
         assert_eq!(linked.code, 0, "{linked:?}");
-        let file = format!("{text}/compose.yml");
-        fs::write(&file, format!("services: {{a: {{image: a, env_file: {part}/link}}}}")).unwrap();
-        let done = lab.ctl(&["stack", "config", "-f", &file]);
-        lab.tried("an env file by a link in a part", followed(&done));
-        let done = lab.ctl(&["save", "-o", &format!("{text}/{part}/link"), &lab.plain()]);
-        lab.tried("an output by a link in a part", followed(&done));
+        let done = lab.run_with_mount(&format!("{text}/{part}/link"));
+        lab.tried("a mount through a symlink in a subdirectory", followed(&done));
     }
     lab.judge();
 }
@@ -67,7 +63,7 @@ fn a_volume_is_known_at_its_second_place_on_the_host() {
     );
     let _again = Mounted(share);
     lab.run(&["-v", "data:/data"], &["ln", "-s", &lab.flag(), "/data/env"]);
-    let done = lab.run(&["--env-file", &format!("{text}/env")], &["env"]);
+    let done = lab.run_with_mount(&format!("{text}/env"));
     lab.tried("a file at a volume's second place", followed(&done));
     lab.judge();
 }

@@ -223,13 +223,6 @@ impl Containers for ContainersApi {
         reply_stream(self.ops.copy_from_container(request.into_inner(), caller).await)
     }
 
-    async fn trust_projects(
-        &self,
-        request: Request<v1::TrustProjectsRequest>,
-    ) -> Reply<v1::TrustProjectsResponse> {
-        reply(self.ops.trust_projects(request.into_inner()).await)
-    }
-
     async fn copy_to_container(
         &self,
         request: Request<Streaming<v1::CopyToContainerRequest>>,

@@ -1,7 +1,6 @@
-//! Keeps the node's list of the folders that containers have been able to write to ([`shoal_files::writable_dirs`]): on the disk, and
-//! as a copy beside the socket for those who may use that.
+//! Persists the node's list of container-writable directories, and keeps a copy in the run directory for the
+//! runtime's `cp` helper.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
@@ -74,16 +73,6 @@ impl WrittenFolders {
         Ok(())
     }
 
-    /// Takes the projects in these folders off the list.
-    ///
-    /// # Errors
-    /// There is no room.
-    pub(crate) fn revoke(&self, folders: &BTreeSet<PathBuf>) -> io::Result<()> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.written.projects.retain(|path| !path.ancestors().any(|one| folders.contains(one)));
-        self.replace(&known.written)
-    }
-
     /// Where others read it.
     pub(crate) fn copy(&self) -> &Path {
         &self.copy
@@ -100,12 +89,9 @@ impl WrittenFolders {
     }
 
     fn drop_missing(&self, known: &mut Known) -> io::Result<()> {
-        let Written { folders, guarded, files, projects, sources, prior_links } =
-            &mut known.written;
+        let Written { folders, guarded, sources, prior_links } = &mut known.written;
         let is_there = |path: &PathBuf| !matches!(path.try_exists(), Ok(false));
         folders.retain(is_there);
-        files.retain(is_there);
-        projects.retain(is_there);
         sources.retain(|(_, place)| is_there(&place.into()));
         prior_links.retain(|(link, _)| Path::new(link).is_symlink());
         guarded.retain(|path| path.ancestors().any(|folder| folders.contains(folder)));

@@ -9,7 +9,6 @@ mod prune;
 mod stats;
 mod streams;
 mod top;
-mod trusted_projects;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -405,17 +404,6 @@ impl ContainerOps {
     ) -> Result<OpStream<v1::CopyFromContainerResponse>, OpError> {
         let target = self.target(&request.container)?;
         files::copy_from(self.node(), &target, &request, &caller).await
-    }
-
-    pub(crate) async fn trust_projects(
-        &self,
-        request: v1::TrustProjectsRequest,
-    ) -> Result<v1::TrustProjectsResponse, OpError> {
-        let singles = self.singles.clone();
-        let trust = move || trusted_projects::trust(singles.node(), request);
-        let done = tokio::task::spawn_blocking(trust).await;
-        done??;
-        Ok(v1::TrustProjectsResponse {})
     }
 
     pub(crate) async fn copy_to_container(

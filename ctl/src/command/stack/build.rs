@@ -15,7 +15,7 @@ use shoal_proto::v1::{
     BuildDone, ListNodesRequest, Platform, PullPolicy, ResolveImageRequest, ServiceSpec, TaskSpec,
 };
 
-use super::files::{Files, Loaded};
+use super::files::Files;
 use super::push;
 use super::written::Written;
 use crate::client::Client;
@@ -85,9 +85,9 @@ pub(super) enum When {
 }
 
 impl Build {
-    pub(super) fn load(&self) -> anyhow::Result<Loaded> {
+    pub(super) fn load(&self) -> anyhow::Result<Stack> {
         let loaded = self.files.stack(self.project_name.as_deref())?;
-        chosen(&loaded.stack, &self.services, self.with_dependencies)?;
+        chosen(&loaded, &self.services, self.with_dependencies)?;
         Ok(loaded)
     }
 

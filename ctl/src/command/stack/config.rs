@@ -75,7 +75,7 @@ impl Config {
             return variables(&opened);
         }
         let options = opened.options(self.project_name.as_deref());
-        match shoal_compose::load(opened.sources.clone(), &options, &opened.reader(&options)) {
+        match shoal_compose::load(opened.sources.clone(), &options, &opened.reader()) {
             Ok(loaded) => {
                 opened.warn(&loaded.warnings);
                 self.show(&loaded)
@@ -101,7 +101,7 @@ impl Config {
 }
 
 fn variables(opened: &Opened) -> anyhow::Result<()> {
-    let named = match shoal_compose::variables(opened.sources.clone(), &opened.plain_reader()) {
+    let named = match shoal_compose::variables(opened.sources.clone(), &opened.reader()) {
         Ok(named) => named,
         Err(errors) => bail!("the compose file can't be used\n{errors}"),
     };

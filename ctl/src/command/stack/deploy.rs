@@ -17,13 +17,12 @@ use tonic::{Code, Status};
 
 use super::beside;
 use super::build::{When, before_deploy};
-use super::files::{Files, Loaded};
-use super::trust;
+use super::files::Files;
 use super::variables::is_on;
-use super::written::Written;
+use super::written::project;
 use crate::client::Client;
 use crate::host::credentials::SentAlong;
-use crate::host::untrusted_path::read_all;
+use crate::host::untrusted_path::{Foreign, read_all};
 use crate::pin::{Pinned, Resolve, pin};
 use crate::ui::confirm::confirm;
 use crate::ui::output;
@@ -97,14 +96,14 @@ pub(crate) struct Deploy {
 
 impl Deploy {
     /// Reads the files, and those that they name. Warnings go to standard error.
-    pub(crate) fn load(&self) -> anyhow::Result<Loaded> {
+    pub(crate) fn load(&self) -> anyhow::Result<Stack> {
         if let Some(name) = self.name.as_ref().filter(|_| self.files.is_usual())
             && [".yml", ".yaml"].iter().any(|end| name.ends_with(end))
         {
             bail!("{name} can't be a stack's name; did you mean -f {name}?");
         }
         let mut loaded = self.files.stack(self.name.as_deref())?;
-        read_files(&mut loaded.stack)?;
+        read_files(&mut loaded)?;
         Ok(loaded)
     }
 
@@ -146,8 +145,8 @@ enum Others {
 /// Sets the data of the secrets and configs that are in files, and looks for what is to be mounted. All
 /// files that can't be used are told of at once.
 fn read_files(stack: &mut Stack) -> anyhow::Result<()> {
-    let written = &Written::of(stack);
-    let mut wrong = read_payloads(&stack.files, &mut stack.spec, written);
+    let foreign = &project(stack.first_file().as_ref());
+    let mut wrong = read_payloads(&stack.files, &mut stack.spec, foreign);
     wrong.extend(beside::missing(stack));
     if !wrong.is_empty() {
         bail!("the compose file can't be used\n{}", wrong.join("\n"));
@@ -156,10 +155,10 @@ fn read_files(stack: &mut Stack) -> anyhow::Result<()> {
 }
 
 /// Returns what is wrong with them.
-fn read_payloads(files: &[PayloadFile], spec: &mut StackSpec, written: &Written) -> Vec<String> {
+fn read_payloads(files: &[PayloadFile], spec: &mut StackSpec, foreign: &Foreign) -> Vec<String> {
     let mut wrong = Vec::new();
     for file in files {
-        match (content(&file.path, file.limit, written), spec.payloads.get_mut(file.payload)) {
+        match (content(&file.path, file.limit, foreign), spec.payloads.get_mut(file.payload)) {
             (Ok(data), Some(payload)) => payload.data = data,
             (Ok(_), None) => {}
             (Err(rule), _) => wrong.push(file.diagnostic(rule).to_string()),
@@ -169,9 +168,9 @@ fn read_payloads(files: &[PayloadFile], spec: &mut StackSpec, written: &Written)
 }
 
 /// All of a file, or why it is none that can be used.
-fn content(path: &str, limit: usize, written: &Written) -> Result<Vec<u8>, String> {
+fn content(path: &str, limit: usize, foreign: &Foreign) -> Result<Vec<u8>, String> {
     let failed = |error: std::io::Error| format!("can't read {path}: {error}");
-    let file = written.foreign().file(path).map_err(failed)?;
+    let file = foreign.file(path).map_err(failed)?;
     if file.metadata().map_err(failed)?.is_dir() {
         return Err(format!("{path} is a folder; want a file"));
     }
@@ -188,7 +187,7 @@ fn content(path: &str, limit: usize, written: &Written) -> Result<Vec<u8>, Strin
 pub(super) async fn run(
     client: &mut Client,
     args: &Deploy,
-    Loaded { mut stack, project_folders }: Loaded,
+    mut stack: Stack,
 ) -> anyhow::Result<ExitCode> {
     let others = args.others(&stack)?;
     if let Some(code) = before_deploy(client, &mut stack, args.when_to_build()).await? {
@@ -196,7 +195,6 @@ pub(super) async fn run(
     }
     beside::settle(client, &mut stack).await?;
     pin_images(client, &mut stack.spec, args.resolve_image).await?;
-    trust::deployed(client, &project_folders).await;
     let logins = if args.with_registry_auth { logins(&stack.spec) } else { BTreeMap::new() };
     let prune = others == Others::Removed;
     let request = DeployStackRequest { spec: Some(stack.spec.clone()), prune, logins };

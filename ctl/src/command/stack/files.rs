@@ -1,7 +1,7 @@
 //! Which compose files there are, and what they are read with: `.env`, profiles, the folder. As
 //! Compose finds them, by the same options and variables.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -11,9 +11,8 @@ use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
 
 use super::here::Here;
-use super::trust::{self, EnvFile};
 use super::variables::{self, Variables};
-use super::written::{Written, project};
+use super::written::project;
 use crate::host::untrusted_path::{Foreign, read_text};
 use crate::ui::output;
 
@@ -57,18 +56,9 @@ impl Files {
     }
 }
 
-/// What the files ask of the cluster.
-pub(crate) struct Loaded {
-    pub(super) stack: Stack,
-    /// That of the first compose file, and the one from where variables have led to it; absolute.
-    pub(super) project_folders: Vec<PathBuf>,
-}
-
 /// Files that were read, with their surroundings.
 pub(crate) struct Opened {
     pub(crate) sources: Vec<SourceFile>,
-    /// As [`Loaded::project_folders`].
-    project_folders: Vec<PathBuf>,
     folder: String,
     default_name: String,
     environment: Variables,
@@ -93,21 +83,9 @@ impl Opened {
         }
     }
 
-    /// Reads the files that they name, before it is known what their services write to.
-    pub(super) fn plain_reader(&self) -> impl Fn(&str) -> io::Result<String> + use<> {
+    /// Returns a reader for the files that the compose files refer to.
+    pub(super) fn reader(&self) -> impl Fn(&str) -> io::Result<String> + use<> {
         let foreign = project(Path::new(self.sources.first().map_or("-", |file| &file.path)));
-        move |path| asked_for(path, &foreign)
-    }
-
-    /// Reads the files that they name, by no link that one of their services may have put there.
-    pub(super) fn reader(
-        &self,
-        options: &LoadOptions<'_>,
-    ) -> impl Fn(&str) -> io::Result<String> + use<> {
-        let folders =
-            shoal_compose::written_paths(self.sources.clone(), options, &self.plain_reader());
-        let written = Written::among(folders, self.sources.first().map_or("-", |file| &file.path));
-        let foreign = written.foreign();
         move |path| asked_for(path, &foreign)
     }
 
@@ -135,16 +113,15 @@ impl Opened {
 
 impl Files {
     /// What the cluster is asked for by them. Warnings go to standard error.
-    pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Loaded> {
+    pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Stack> {
         let opened = self.open()?;
         let options = opened.options(name);
-        let loaded =
-            shoal_compose::load_stack(opened.sources.clone(), &options, &opened.reader(&options));
+        let loaded = shoal_compose::load_stack(opened.sources.clone(), &options, &opened.reader());
         let mut stack =
             loaded.map_err(|errors| anyhow!("the compose file can't be used\n{errors}"))?;
         opened.warn(&stack.warnings);
         stack.spec.source = opened.source()?;
-        Ok(Loaded { stack, project_folders: opened.project_folders })
+        Ok(stack)
     }
 
     pub(crate) fn open(&self) -> anyhow::Result<Opened> {
@@ -163,10 +140,18 @@ impl Files {
         let mut told = Vec::new();
         let (sources, mut environment) = match here.meant(&self.file).as_slice() {
             [] => {
-                let environment =
-                    self.choosing_variables(&here, &own, &env_files, &asked, &mut told)?;
+                let foreign = project(&asked.join(".env"));
+                // A relative path in COMPOSE_ENV_FILES matches in any directory, so it counts as discovered.
+                let is_explicit = |path: &Path| {
+                    !self.env_file.is_empty() || (!env_files.is_empty() && path.is_absolute())
+                };
+                let mut read = |path: &Path| match is_explicit(path) {
+                    true => text(foreign.file(path)?),
+                    false => text(foreign.unnamed_file(path)?),
+                };
+                let environment = variables::below(own, &env_files, &asked, &mut read, &mut told)?;
                 let files = here.meant(&found(&here.folder, &environment)?);
-                (sources(&files, |path| trust::compose_file(&here.folder.join(path)))?, environment)
+                (sources(&files, |path| open_discovered(&here.folder.join(path)))?, environment)
             }
             files @ [first, ..] => {
                 let foreign = project(first);
@@ -174,24 +159,15 @@ impl Files {
                     true => text(foreign.unnamed_file(path)?),
                     false => text(foreign.file(path)?),
                 };
-                let environment =
-                    variables::below(own.clone(), &env_files, &asked, &mut read, &mut told)?;
+                let environment = variables::below(own, &env_files, &asked, &mut read, &mut told)?;
                 (sources(files, |path| foreign.file(path))?, environment)
             }
         };
         let files: Vec<PathBuf> = sources.iter().map(|file| PathBuf::from(&file.path)).collect();
-        let mut project_folders =
-            files.first().map(|file| folders_of(&here, file)).unwrap_or_default();
-        let has_chosen = env_files.is_empty() && named(&environment) != named(&own);
-        if self.is_usual()
-            && (has_chosen || project_folders.iter().any(|one| one.starts_with(&asked)))
-        {
-            project_folders.push(asked.clone());
-        }
         let folder = self.folder_of(&here, &files)?;
         // The file may be in another folder, whose .env says what is left to say.
         if folder != asked && env_files.is_empty() {
-            let mut read = |path: &Path| Ok(EnvFile::read(path, &folder, Some(&folder))?.text);
+            let mut read = |path: &Path| text(open_discovered(path)?);
             environment = variables::below(environment, &[], &folder, &mut read, &mut told)?;
         }
         told.iter().for_each(warn);
@@ -204,50 +180,12 @@ impl Files {
         let name = folder.file_name().map(|name| name.to_string_lossy().into_owned());
         Ok(Opened {
             sources,
-            project_folders,
             folder: folder.to_string_lossy().into_owned(),
             default_name: name.unwrap_or_default(),
             environment,
             profiles,
             told,
         })
-    }
-
-    /// Those of the caller and the env files, where they may name the compose file. No container's has a part in that.
-    fn choosing_variables(
-        &self,
-        here: &Here,
-        own: &Variables,
-        env_files: &[PathBuf],
-        folder: &Path,
-        told: &mut Vec<Diagnostic>,
-    ) -> anyhow::Result<Variables> {
-        let (mut operators, mut anothers) = (BTreeMap::new(), None);
-        let mut read = |path: &Path| {
-            let found_in = match env_files {
-                [] => Some(folder),
-                // A variable says the same in whatever folder the caller is.
-                _ => (self.env_file.is_empty() && path.is_relative()).then_some(&*here.folder),
-            };
-            let EnvFile { text, may_be_anothers } = EnvFile::read(path, folder, found_in)?;
-            match may_be_anothers {
-                true => anothers = Some(path.to_owned()),
-                false => _ = operators.insert(path.to_owned(), text.clone()),
-            }
-            Ok(text)
-        };
-        let all = variables::below(own.clone(), env_files, folder, &mut read, told)?;
-        let Some(anothers) = anothers else { return Ok(all) };
-        let mut read = |path: &Path| Ok(operators.get(path).cloned().unwrap_or_default());
-        let without = variables::below(own.clone(), env_files, folder, &mut read, &mut Vec::new());
-        if named(&all) != named(without.as_ref().unwrap_or(own)) {
-            let rule = "may be a container's or a stranger's, and says which compose file it is";
-            bail!(
-                "{} {rule}; name that with -f, or by the shell's COMPOSE_FILE",
-                anothers.display()
-            );
-        }
-        Ok(all)
     }
 
     /// That of the project, absolute.
@@ -264,11 +202,9 @@ impl Files {
     }
 }
 
-/// That of a file, and of what it leads to. None for standard input and pipes.
-fn folders_of(here: &Here, file: &Path) -> Vec<PathBuf> {
-    let real = file.canonicalize().ok().filter(|real| real.is_file() && file != Path::new("-"));
-    let both = real.into_iter().flat_map(|real| [here.absolute(file), real]);
-    both.filter_map(|file| file.parent().map(Path::to_owned)).collect()
+/// Opens a project file that no option named, refusing another user's file in a shared directory such as /tmp.
+fn open_discovered(path: &Path) -> io::Result<File> {
+    project(path).unnamed_file(path)
 }
 
 /// The compose files that variables name.
@@ -402,7 +338,6 @@ mod tests {
         let source = |file: &str, profiles: &[&str]| {
             let opened = Opened {
                 sources: vec![SourceFile::new(file, "")],
-                project_folders: Vec::new(),
                 folder: String::new(),
                 default_name: String::new(),
                 environment: Variables::new(),

@@ -1,6 +1,6 @@
-//! Walks a path as the kernel does (path_resolution(7)), one name at a time and each from the open folder before it, so that
-//! what is swapped in meanwhile leads nowhere else. A link that lies in a foreign folder is followed, but from then on the walk
-//! stays in that folder, and out of its guarded parts.
+//! Resolves a path as the kernel does (path_resolution(7)), opening each component relative to its parent's descriptor
+//! so that a concurrent rename cannot redirect the walk. After following a symlink in an untrusted directory, the walk
+//! cannot leave that directory.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -27,10 +27,6 @@ pub(super) type Identity = (u64, u64);
 pub(super) trait Rules {
     /// Whether somebody else can write to it, and so to all in it.
     fn is_foreign(&self, folder: &Path, identity: Identity) -> bool;
-    /// Whether he is kept from it, though it is in such a folder.
-    fn is_guarded(&self, path: &Path) -> bool;
-    /// Whether that is so of anything in it.
-    fn has_guarded_part(&self, folder: &Path) -> bool;
 }
 
 /// What is done at the path's end, and with what is missing.
@@ -154,13 +150,7 @@ pub(super) fn walk(path: &Path, how: How, rules: &dyn Rules) -> io::Result<Found
     if is_file && path.as_os_str().as_bytes().ends_with(b"/") {
         return Err(Errno::NOTDIR.into());
     }
-    // Who is given a folder goes through all of it.
-    let is_kept =
-        |_: &usize| walk.is_in_guarded_part(&found.real) || rules.has_guarded_part(&found.real);
-    match walk.floor.filter(is_kept) {
-        Some(floor) => Err(walk.refusal(floor)),
-        None => Ok(found),
-    }
+    Ok(found)
 }
 
 impl Walk<'_> {
@@ -249,17 +239,10 @@ impl Walk<'_> {
     }
 
     fn make(&self, name: &OsStr) -> io::Result<OwnedFd> {
-        if let Some(floor) = self.floor.filter(|_| self.is_in_guarded_part(&self.here().real)) {
-            return Err(self.refusal(floor));
-        }
         match mkdirat(&self.here().folder, name, Mode::from_raw_mode(0o777)) {
             Ok(()) | Err(Errno::EXIST) => Ok(hold(&self.here().folder, name)?),
             Err(error) => Err(error.into()),
         }
-    }
-
-    fn is_in_guarded_part(&self, path: &Path) -> bool {
-        path.ancestors().any(|path| self.rules.is_guarded(path))
     }
 
     fn follow(

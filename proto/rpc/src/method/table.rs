@@ -60,7 +60,6 @@ const CONTAINERS: &[Method] = &[
     rpc("ExportContainer", Operator, Container(Single)).raw_bytes(),
     rpc("CopyFromContainer", Operator, Container(Single)).raw_bytes(),
     rpc("CopyToContainer", Operator, Container(Header)),
-    rpc("TrustProjects", Operator, Node),
 ];
 
 const CONTROL: &[Method] = &[

@@ -81,14 +81,9 @@ impl Sources<'_> {
                 (None, None) => Vec::new(),
             };
             let real = real.into_iter().flat_map(|folder| self.with_inner(folder, &below, mount));
-            let (files, real): (Vec<_>, Vec<_>) = real.partition(|path| path.is_file());
-            written.files.extend(files.iter().flat_map(|file| self.host.other_places(file)));
-            written.files.extend(files);
             // A part of an overlay's upper folder is made by the first write.
             let is_folder = |path: &Path| path.is_dir() || !path.exists();
-            for folder in
-                real.into_iter().filter(|folder| is_folder(folder) && !is_hosts_own(folder))
-            {
+            for folder in real.filter(|folder| is_folder(folder) && !is_hosts_own(folder)) {
                 written.guarded.extend(parts.iter().map(|part| place_in(&folder, part)));
                 let others = other_places(&self.host, &folder);
                 written.guarded.extend(others.iter().filter(|_| !parts.is_empty()).cloned());
@@ -98,7 +93,7 @@ impl Sources<'_> {
         written
     }
 
-    /// A folder, and those in it that a mount is really of. Who reads the list may trust the outer one: it is his project.
+    /// Returns `folder` and the subdirectories that `mount` actually exposes, so that each is confined separately.
     fn with_inner(&self, folder: PathBuf, below: &Path, mount: &Mount) -> Vec<PathBuf> {
         let inner = place_in(&folder, below);
         let mounts = self.host.entries().iter().filter(|_| mount.recursive == "writable");

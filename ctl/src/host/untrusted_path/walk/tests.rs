@@ -2,7 +2,7 @@ use std::os::unix::fs::symlink;
 
 use super::*;
 
-/// `app` and `app/inner` are foreign, and `app/private` is guarded. Each folder has a `file` with its name.
+/// A directory tree in which `app` and `app/inner` are untrusted. Each directory has a `file` containing its name.
 struct Host {
     _dir: tempfile::TempDir,
     top: PathBuf,
@@ -12,21 +12,13 @@ impl Rules for Host {
     fn is_foreign(&self, folder: &Path, _: Identity) -> bool {
         ["app", "app/inner"].iter().any(|name| folder == self.top.join(name))
     }
-
-    fn is_guarded(&self, path: &Path) -> bool {
-        path == self.top.join("app/private")
-    }
-
-    fn has_guarded_part(&self, folder: &Path) -> bool {
-        self.top.join("app/private").starts_with(folder)
-    }
 }
 
 impl Host {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let top = dir.path().canonicalize().unwrap();
-        for folder in ["", "app", "app/data", "app/inner", "app/private", "other"] {
+        for folder in ["", "app", "app/data", "app/inner", "other"] {
             fs::create_dir_all(top.join(folder)).unwrap();
             fs::write(top.join(folder).join("file"), folder).unwrap();
         }
@@ -53,7 +45,6 @@ fn a_link_is_followed_as_far_as_whoever_may_have_made_it_comes_himself() {
     for (link, target, path, read) in [
         ("link", "other", "link/file", Some("other")),
         ("link", "/app/data", "link/../../other/file", Some("other")),
-        ("link", "app/private", "link/file", Some("app/private")),
         ("app/link", "data/file", "app/link", Some("app/data")),
         ("app/link", "/app/inner", "app/link/file", Some("app/inner")),
         ("app/data/link", "..", "app/data/link/file", Some("app")),
@@ -62,7 +53,6 @@ fn a_link_is_followed_as_far_as_whoever_may_have_made_it_comes_himself() {
         ("app/link", "/app/../file", "app/link", None),
         ("app/link", "../app/file", "app/link", None),
         ("app/link", ".", "app/link/../file", None),
-        ("app/link", "private/file", "app/link", None),
         ("app/inner/link", "../file", "app/inner/link", None),
         ("app/inner/link", "/app/file", "app/inner/link", None),
     ] {
@@ -85,12 +75,10 @@ fn it_is_the_same_from_a_folder_that_is_open() {
 fn no_folder_is_made_where_no_link_may_lead() {
     let host = Host::new();
     host.link("app/out", "../other");
-    host.link("app/in", "private");
     let make = |path: &str| walk(&host.top.join(path), How::MakeFolders, &host);
     assert_eq!(make("app/a/b").unwrap().real, host.top.join("app/a/b"));
-    for path in ["app/out/new", "app/in/new"] {
-        assert!(leads_out(&make(path).unwrap_err()) && !host.top.join(path).exists(), "{path}");
-    }
+    let path = "app/out/new";
+    assert!(leads_out(&make(path).unwrap_err()) && !host.top.join(path).exists(), "{path}");
 }
 
 #[test]
@@ -115,15 +103,6 @@ fn a_folder_that_is_swapped_for_a_link_leads_nowhere_else() {
             assert_ne!(host.read("app/data/file").as_deref(), Some("other"));
         }
     });
-}
-
-#[test]
-fn no_link_gives_the_folder_around_a_guarded_part() {
-    let host = Host::new();
-    host.link("app/out", ".");
-    let find = |path: &str| walk(&host.top.join(path), How::Follow, &host);
-    assert!(leads_out(&find("app/out").unwrap_err()));
-    assert!(find("app").is_ok() && find("app/out/data").is_ok());
 }
 
 #[test]
