@@ -5,7 +5,6 @@ mod cluster;
 mod config;
 pub(crate) mod container;
 mod events;
-mod filter;
 mod image;
 mod info;
 mod inspect;

@@ -3,7 +3,6 @@
 
 mod cli;
 mod command;
-mod docker;
 mod host;
 mod pin;
 mod stream_resume;

@@ -8,12 +8,12 @@ mod lex;
 mod parse;
 mod printf;
 mod run;
-mod value;
 
 use std::fmt;
 
+use shoal_docker::{Nothing, Value};
+
 pub(crate) use printf::quoted;
-pub(crate) use value::{Method, Nothing, Value, object};
 
 /// A text with actions in it: `{{.Name}} is {{.State | upper}}`.
 #[derive(Debug, Clone)]
@@ -77,3 +77,5 @@ impl fmt::Display for Template {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod view_tests;

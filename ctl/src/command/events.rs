@@ -5,6 +5,8 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
+use shoal_docker::filter::{Filter, FilterError, pass};
+use shoal_docker::{Value, object};
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::spec::image_name;
@@ -12,10 +14,8 @@ use shoal_proto::v1::{HistoryEntry, WatchHistoryRequest};
 use tokio::sync::mpsc;
 use tonic::{Code, Response, Status, Streaming};
 
-use super::filter::{Filter, pass};
 use crate::client::Client;
 use crate::stream_resume::{RETRY, ask_again, is_over};
-use crate::template::{Value, object};
 use crate::ui::listing::Format;
 use crate::ui::{output, time};
 
@@ -69,7 +69,7 @@ pub(crate) struct Events {
     format: Format,
 }
 
-fn parse(text: &str) -> Result<Filter, String> {
+fn parse(text: &str) -> Result<Filter, FilterError> {
     Filter::parse(text, &KEYS)
 }
 

@@ -2,7 +2,6 @@
 
 pub(super) mod archive;
 mod archive_input;
-mod filter;
 pub(super) mod history;
 pub(super) mod import;
 mod progress;
@@ -13,6 +12,8 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use shoal_docker::filter::{Filter, image as filter};
+use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{
     ImageSummary, ListImagesRequest, PruneImagesRequest, RemoveImageRequest, TagImageRequest,
@@ -21,13 +22,11 @@ use shoal_proto::v1::{
 use tonic::Code;
 
 use super::build::{self, Build};
-use super::filter::Filter;
 use super::prune::{Only, section, total};
 use super::{Ids, inspect};
 use crate::cli::all_nodes;
 use crate::cli::lazy_args::Late;
 use crate::client::Client;
-use crate::template::object;
 use crate::ui::batch::Outcome;
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Row, Table};
@@ -249,14 +248,14 @@ async fn ls_here(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     let mut images =
         client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
     let named = args.name.clone().map(|value| Filter { key: filter::REFERENCE, value });
-    filter::keep(&args.filter, &mut images).map_err(anyhow::Error::msg)?;
+    filter::keep(&args.filter, &mut images)?;
     let labels = filter::labels(&args.filter);
     if !labels.is_empty() {
         let request = ListImagesRequest { labels };
         let labelled = client.images.list_images(request).await?.into_inner().images;
         images.retain(|image| labelled.iter().any(|one| one.id == image.id));
     }
-    filter::keep(named.as_slice(), &mut images).map_err(anyhow::Error::msg)?;
+    filter::keep(named.as_slice(), &mut images)?;
     // By their names, and those without one last.
     images.sort_by(|one, two| {
         (one.tags.is_empty(), &one.tags).cmp(&(two.tags.is_empty(), &two.tags))

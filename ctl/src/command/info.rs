@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_docker::{Value, object};
 use shoal_proto::ByteSize;
 use shoal_proto::api::json;
 use shoal_proto::v1::{
@@ -12,7 +13,6 @@ use shoal_proto::v1::{
 
 use super::inspect::{Found, Look};
 use crate::client::{self, Client, Freshness};
-use crate::template::{Value, object};
 use crate::ui::output;
 
 /// Show the versions of ctl and of the agent.
@@ -93,7 +93,7 @@ fn docker(info: &GetInfoResponse, containers: &[ContainerSummary], images: usize
         "Labels": labels,
         "Swarm": object! {
             "NodeID": &info.node_id,
-            "NodeAddr": crate::docker::without_port(&info.advertise_address),
+            "NodeAddr": shoal_docker::view::without_port(&info.advertise_address),
             "LocalNodeState": "active",
             "ControlAvailable": info.managers > 0,
             "Nodes": info.nodes,

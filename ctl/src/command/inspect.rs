@@ -8,11 +8,12 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::Value as Json;
 use serde_json::ser::{PrettyFormatter, Serializer};
+use shoal_docker::Value;
 
 pub(crate) use find::{Kind, summary};
 
 use crate::client::Client;
-use crate::template::{Template, Value};
+use crate::template::Template;
 use crate::ui::batch::Outcome;
 use crate::ui::output;
 
@@ -181,8 +182,9 @@ fn document(value: &Json) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use shoal_docker::object;
+
     use super::*;
-    use crate::template::object;
 
     #[test]
     fn a_template_tells_what_it_is_for() {

@@ -7,6 +7,8 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, Subcommand, ValueEnum};
+use shoal_docker::filter::{Filter, FilterError, has_label, pass};
+use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{
     GetInfoRequest, GetNodeRequest, ListNodesRequest, ListTasksRequest, ManagerState, Node,
@@ -14,11 +16,9 @@ use shoal_proto::v1::{
 };
 use tonic::Status;
 
-use super::filter::{Filter, has_label, pass};
 use super::tasks::{self, TaskListing};
 use super::{Ids, inspect};
 use crate::client::Client;
-use crate::template::object;
 use crate::ui::batch::Outcome;
 use crate::ui::listing::{Row, Table};
 use crate::ui::natural_sort::natural;
@@ -82,15 +82,11 @@ pub(crate) struct Ls {
     filter: Vec<Filter>,
 }
 
-fn filter(text: &str) -> Result<Filter, String> {
+fn filter(text: &str) -> Result<Filter, FilterError> {
     // Swarm has labels of engines too, and calls those of nodes so.
     let text = text.strip_prefix("node.").filter(|text| text.starts_with("label=")).unwrap_or(text);
     let filter = Filter::parse(text, &["name", "id", "label", "role"])?;
-    match (filter.key, filter.value.as_str()) {
-        ("role", "worker" | "manager") => Ok(filter),
-        ("role", other) => Err(format!("role: {other:?} is neither worker nor manager")),
-        _ => Ok(filter),
-    }
+    if filter.key == "role" { filter.one_of(&["worker", "manager"]) } else { Ok(filter) }
 }
 
 fn matches(filters: &[Filter], node: &Node) -> bool {

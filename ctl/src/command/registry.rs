@@ -5,6 +5,7 @@ mod user;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use shoal_docker::object;
 use shoal_proto::spec::image_name::{self, CLUSTER};
 use shoal_proto::v1::{
     ListPayloadsRequest, PayloadKind, PayloadSummary, PruneRegistryRequest, RemovePayloadRequest,
@@ -12,7 +13,6 @@ use shoal_proto::v1::{
 
 use super::Ids;
 use crate::client::Client;
-use crate::template::object;
 use crate::ui::batch::Outcome;
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Row, Table};

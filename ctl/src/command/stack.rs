@@ -15,6 +15,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 pub(super) use shoal_compose::Stack;
+use shoal_docker::object;
 use shoal_proto::v1::{
     ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest, RemoveStackRequest,
     StackSummary, WatchRequest,
@@ -26,7 +27,6 @@ use super::tasks::{self, TaskListing};
 use super::{Ids, service};
 use crate::cli::suggest;
 use crate::client::Client;
-use crate::template::object;
 use crate::ui::batch::Outcome;
 use crate::ui::listing::{Row, Table};
 use crate::ui::natural_sort::natural;

@@ -1,22 +1,22 @@
 //! Listings of tasks: `ctl stack ps`, `ctl service ps` and `ctl node ps`.
 
-mod filter;
 mod watch;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_docker::filter::{Filter, task as filter};
+use shoal_docker::object;
+use shoal_docker::status::{desired, health, name_of, state};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    Health, ListNodesRequest, ListTasksRequest, Node, NodeState, Task, TaskActivity, TaskState,
+    ListNodesRequest, ListTasksRequest, Node, NodeState, Task, TaskActivity, TaskState,
 };
 
 use super::Ids;
-use super::filter::Filter;
 use super::service::published;
 use crate::client::Client;
-use crate::template::object;
 use crate::ui::listing::{Format, Row, Table};
 use crate::ui::output::{self, capitalized, short};
 use crate::ui::{port_conflicts, time};
@@ -112,10 +112,6 @@ fn node_of(task: &Task, nodes: &Nodes) -> ListedNode {
     nodes.get(&task.node_id).cloned().unwrap_or_else(gone)
 }
 
-fn name_of(task: &Task) -> String {
-    format!("{}.{}", task.service_name, task.slot)
-}
-
 impl Found {
     fn show(&self, listing: &TaskListing) -> anyhow::Result<()> {
         let mut rows = Vec::new();
@@ -169,19 +165,6 @@ const TABLE: Table<'_> = Table {
     ],
 };
 
-/// What has been seen of it last.
-fn state(task: &Task) -> TaskState {
-    task.status.as_ref().map_or(TaskState::New, |status| status.state())
-}
-
-/// Of one that has ended before it ever was healthy there is nothing left to wait for.
-fn health(task: &Task) -> Health {
-    match task.status.as_ref().map_or(Health::None, |status| status.health()) {
-        Health::Starting if state(task).is_terminal() => Health::Unhealthy,
-        health => health,
-    }
-}
-
 fn row(task: &Task, name: String, node: &ListedNode, whole: bool) -> Row {
     let status = task.status.clone().unwrap_or_default();
     let container = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
@@ -206,14 +189,6 @@ fn row(task: &Task, name: String, node: &ListedNode, whole: bool) -> Row {
         "Ports": ports.join(","),
     };
     Row::new(&task.id, fields)
-}
-
-/// What is wanted of the task: of one that is over, no more.
-fn desired(task: &Task) -> TaskState {
-    match state(task).is_terminal() {
-        true => task.desired_state().max(TaskState::Shutdown),
-        false => task.desired_state(),
-    }
 }
 
 /// `Running 5 seconds ago`; what one that does not run yet waits for, or does.
@@ -245,7 +220,7 @@ fn current(task: &Task, whole: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::{PortSpec, PublishMode, TaskStatus};
+    use shoal_proto::v1::{Health, PortSpec, PublishMode, TaskStatus};
 
     use super::*;
 

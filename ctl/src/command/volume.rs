@@ -5,17 +5,17 @@ use std::process::ExitCode;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use shoal_docker::filter::{Filter, FilterError, has_label, pass, pattern, truth};
+use shoal_docker::object;
 use shoal_proto::v1::{
     CreateVolumeRequest, ListVolumesRequest, PruneVolumesRequest, Volume, VolumeRequest,
 };
 use tonic::Code;
 
 use super::container::options::pairs;
-use super::filter::{Filter, has_label, pass, pattern, truth};
 use super::prune::{Only, report, total};
 use super::{Ids, inspect};
 use crate::client::Client;
-use crate::template::object;
 use crate::ui::batch::Outcome;
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Row, Table, label, labels};
@@ -103,15 +103,12 @@ impl Prune {
     }
 }
 
-fn filter(text: &str) -> Result<Filter, String> {
+fn filter(text: &str) -> Result<Filter, FilterError> {
     let filter = Filter::with_pattern(text, &["name", "label", "driver", "dangling"])?;
-    if filter.key == "dangling" && truth(&filter.value).is_none() {
-        return Err(format!("dangling={}: want true or false", filter.value));
-    }
-    Ok(filter)
+    if filter.key == "dangling" { filter.boolean() } else { Ok(filter) }
 }
 
-fn pruned(text: &str) -> Result<Filter, String> {
+fn pruned(text: &str) -> Result<Filter, FilterError> {
     Filter::with_pattern(text, &["name", "label", "label!", "all"])
 }
 
@@ -281,8 +278,10 @@ mod tests {
         for text in ["name=x", "label=team=b", "driver=nfs", "dangling=true", "dangling=1"] {
             assert!(!shows(text), "{text}");
         }
-        assert!(filter("dangling=perhaps").unwrap_err().contains("true or false"));
-        assert!(filter("size=1").unwrap_err().contains("name, label, driver, dangling"));
+        assert!(filter("dangling=perhaps").unwrap_err().to_string().contains("true or false"));
+        assert!(
+            filter("size=1").unwrap_err().to_string().contains("name, label, driver, dangling")
+        );
         assert!(filter("name=(").is_err() && pruned("name=(").is_err());
     }
 

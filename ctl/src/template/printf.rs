@@ -1,5 +1,7 @@
 //! `printf`, as Go's package fmt has it.
 
+use shoal_docker::text::float;
+
 use super::Value;
 
 /// What stands between `%` and its letter.
@@ -166,24 +168,4 @@ pub(crate) fn quoted(text: &str) -> String {
     }
     shown.push('"');
     shown
-}
-
-/// The shortest text that is this number; with an exponent from a million on and below 1e-4 (Go, `%v`).
-pub(super) fn float(number: f64) -> String {
-    let size = number.abs();
-    if size == 0.0 || (1e-4..1e6).contains(&size) || !size.is_finite() {
-        return match number {
-            number if number.is_nan() => "NaN".to_owned(),
-            f64::INFINITY => "+Inf".to_owned(),
-            f64::NEG_INFINITY => "-Inf".to_owned(),
-            number => number.to_string(),
-        };
-    }
-    let text = format!("{number:e}");
-    let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-    let (sign, exponent) = match exponent.strip_prefix('-') {
-        Some(exponent) => ('-', exponent),
-        None => ('+', exponent),
-    };
-    format!("{digits}e{sign}{exponent:0>2}")
 }

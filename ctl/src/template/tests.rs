@@ -1,5 +1,7 @@
 use std::collections::BTreeMap;
 
+use shoal_docker::{Method, object};
+
 use super::*;
 
 /// What `docker context inspect` showed of the context that golden.txt was made with.

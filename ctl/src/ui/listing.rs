@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use clap::Args;
 use prost::{Message, Name};
+use shoal_docker::{Method, Value};
 
-use crate::template::{Method, Template, Value};
+use crate::template::Template;
 use crate::ui::output;
 
 /// How a listing is printed.
@@ -199,8 +200,9 @@ pub(crate) fn label(labels: &BTreeMap<String, String>) -> Method {
 
 #[cfg(test)]
 mod tests {
+    use shoal_docker::object;
+
     use super::*;
-    use crate::template::object;
 
     const TABLE: Table<'_> =
         Table { heads: &[("ID", "CONTAINER ID"), ("Names", "NAMES")], shown: &["ID", "Names"] };

@@ -10,6 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 use prost::{Message, Name};
 use serde_json::Value;
+use shoal_docker::text::harmless_json;
 use shoal_proto::api::json;
 use shoal_proto::spec::volume;
 
@@ -159,18 +160,6 @@ pub(crate) fn document(value: &Value) -> anyhow::Result<()> {
 /// The same of its text.
 pub(crate) fn json_text(text: &str) -> anyhow::Result<()> {
     Ok(writeln!(io::stdout(), "{}", harmless_json(text))?)
-}
-
-/// JSON escapes only the first of the control characters by itself; U+009B begins a terminal's command too.
-pub(crate) fn harmless_json(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
-            '\u{7f}'..='\u{9f}' => shown += &format!("\\u{:04x}", u32::from(letter)),
-            letter => shown.push(letter),
-        }
-    }
-    shown
 }
 
 /// Begins the next picture of the same thing: on a terminal in the place of the one before,

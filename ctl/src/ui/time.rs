@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use jiff::Timestamp as Instant;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
+pub(crate) use shoal_docker::text::rfc3339;
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
 
@@ -62,11 +63,6 @@ pub(crate) async fn comes(until: Option<&Timestamp>) {
         Some(until) => tokio::time::sleep(left(until).unwrap_or_default() + ON_THE_WAY).await,
         None => std::future::pending().await,
     }
-}
-
-/// RFC 3339, UTC.
-pub(crate) fn rfc3339(stamp: &Timestamp) -> String {
-    Instant::new(stamp.seconds, stamp.nanos).map(|at| at.to_string()).unwrap_or_default()
 }
 
 /// RFC 3339, UTC, with all nine digits of the second's fraction: columns of times stay straight, as in Docker's logs and events.

@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_docker::object;
 use shoal_proto::v1::{BuildCacheEntry, ListBuildCacheRequest, PruneBuildCacheRequest};
 use shoal_proto::{ByteSize, Timestamp};
 
 use crate::client::Client;
 use crate::command::Ids;
 use crate::command::prune::{Only, section, total};
-use crate::template::object;
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Format, Row, Table};
 use crate::ui::{output, time};

@@ -1,11 +1,13 @@
 //! `ctl ps`.
 
 mod ancestor;
-mod filter;
 
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_docker::filter::{Filter, container as filter};
+use shoal_docker::object;
+use shoal_docker::status::{health_name, status_name};
 use shoal_proto::ByteSize;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
@@ -16,9 +18,8 @@ use shoal_proto::v1::{
 use super::port;
 use crate::client::Client;
 use crate::command::Ids;
-use crate::command::filter::Filter;
 use crate::command::image::short_id;
-use crate::template::{object, quoted};
+use crate::template::quoted;
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::{output, time};
 
@@ -54,26 +55,6 @@ pub(crate) struct List {
     filter: Vec<Filter>,
 }
 
-pub(super) fn word(status: ContainerStatus) -> &'static str {
-    match status {
-        ContainerStatus::Created => "created",
-        ContainerStatus::Running => "running",
-        ContainerStatus::Paused => "paused",
-        ContainerStatus::Restarting => "restarting",
-        ContainerStatus::Exited => "exited",
-        ContainerStatus::Removing => "removing",
-    }
-}
-
-fn health(health: Health) -> &'static str {
-    match health {
-        Health::None => "none",
-        Health::Starting => "starting",
-        Health::Healthy => "healthy",
-        Health::Unhealthy => "unhealthy",
-    }
-}
-
 fn is_up(container: &ContainerSummary) -> bool {
     let status = container.state.as_ref().map(|state| state.status()).unwrap_or_default();
     use ContainerStatus::{Paused, Restarting, Running};
@@ -89,7 +70,7 @@ fn status(state: &ContainerStateInfo) -> String {
         ContainerStatus::Running => match state.health() {
             Health::None => format!("Up {}", up()),
             Health::Starting => format!("Up {} (health: starting)", up()),
-            known => format!("Up {} ({})", up(), health(known)),
+            known => format!("Up {} ({})", up(), health_name(known)),
         },
         ContainerStatus::Paused => format!("Up {} (Paused)", up()),
         ContainerStatus::Restarting => {
@@ -124,7 +105,7 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitC
     let mut shown = client.containers.list_containers(request).await?.into_inner().containers;
     name_networks(client, &mut filters, &shown).await;
     let built = ancestor::built_on(client, &filters, &shown).await;
-    filter::keep(&filters, &built, &mut shown).map_err(anyhow::Error::msg)?;
+    filter::keep(&filters, &built, &mut shown)?;
     shown.retain(|container| all || is_up(container));
     shown.truncate(last.unwrap_or(usize::MAX));
     let columns = TABLE.shown.len() - usize::from(!args.size);
@@ -204,7 +185,7 @@ pub(in crate::command) fn row(container: &ContainerSummary, whole: bool) -> Row 
         "RunningFor": time::ago(container.created_at.as_ref()),
         "CreatedAt": time::go(container.created_at.as_ref()),
         "Status": status(&state),
-        "State": word(state.status()),
+        "State": status_name(state.status()),
         "Ports": port::show(&container.ports),
         "Names": &container.name,
         "Size": size(container),

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use shoal_docker::text::port_range;
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 /// The ports that one `-p` publishes.
@@ -33,11 +34,12 @@ pub(in crate::command) fn parse(text: &str) -> Result<Published, String> {
             None => (String::new(), before),
         },
     };
-    let (first, last) = range(target).ok_or_else(|| wrong(&format!("{target:?} is no port")))?;
+    let (first, last) =
+        port_range(target).ok_or_else(|| wrong(&format!("{target:?} is no port")))?;
     let host = match host {
         // Any that is free.
         "" | "0" => None,
-        host => Some(range(host).ok_or_else(|| wrong(&format!("{host:?} is no port")))?),
+        host => Some(port_range(host).ok_or_else(|| wrong(&format!("{host:?} is no port")))?),
     };
     let mut picked = None;
     if let Some((from, to)) = host
@@ -97,12 +99,6 @@ pub(super) fn exposed(text: &str) -> Result<Published, String> {
 fn address(text: &str) -> Option<String> {
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     bare.parse::<IpAddr>().ok().map(|ip| ip.to_string())
-}
-
-pub(in crate::command) fn range(text: &str) -> Option<(u16, u16)> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
-    (0 < first && first <= last).then_some((first, last))
 }
 
 /// `53/udp, 0.0.0.0:8080->80/tcp` in Docker's order (docker/cli, `DisplayablePorts`): ports that follow one another

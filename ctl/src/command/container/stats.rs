@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{
     ContainerStatsEntry, ContainerStatsRequest, ContainerSummary, ListContainersRequest,
@@ -12,7 +13,6 @@ use shoal_proto::v1::{
 use crate::client::Client;
 use crate::command::Listing;
 use crate::stream_resume::{ask_again, is_over};
-use crate::template::object;
 use crate::ui::listing::{Row, Table};
 use crate::ui::output;
 

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
+use shoal_docker::object;
 use shoal_proto::v1::{ContainerRequest, Process};
 
 use crate::client::Client;
 use crate::command::Listing;
-use crate::template::object;
 use crate::ui::listing::{Row, Table};
 
 /// Show a container's processes, as ps does.

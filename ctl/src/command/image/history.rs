@@ -4,13 +4,13 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde_json::Value;
+use shoal_docker::object;
 use shoal_proto::v1::{InspectImageRequest, InspectImageResponse};
 use shoal_proto::{ByteSize, Timestamp};
 
 use super::short_id;
 use crate::client::Client;
 use crate::command::Ids;
-use crate::template::object;
 use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
 

@@ -2,6 +2,7 @@
 
 use clap::ValueEnum;
 use prost::{Message, Name};
+use shoal_docker::{Value, view};
 use shoal_proto::v1::{
     GetNetworkRequest, GetNodeRequest, GetPayloadRequest, GetServiceRequest,
     InspectContainerRequest, InspectImageRequest, ListTasksRequest, PayloadKind, PayloadSummary,
@@ -12,8 +13,6 @@ use tonic::{Code, Status};
 use super::{Found, Look};
 use crate::client::Client;
 use crate::command::node;
-use crate::docker;
-use crate::template::Value;
 use crate::ui::output;
 
 /// What there is to be inspected.
@@ -92,44 +91,44 @@ pub(super) async fn one(
         Kind::Container => {
             let request = InspectContainerRequest { container: name, sizes };
             let container = client.containers.inspect_container(request).await?.into_inner();
-            found(docker::container(&container), &container)
+            found(view::container(&container), &container)
         }
         Kind::Image => {
             let request = InspectImageRequest { image: name };
             let image = client.images.inspect_image(request).await?.into_inner();
-            found(docker::image(&image), &image)
+            found(view::image(&image), &image)
         }
         // This node's, whatever the cluster has.
         Kind::Network if ["bridge", "host", "none"].contains(&name.as_str()) => {
             let request = GetNetworkRequest { network: name };
             let network = client.containers.get_node_network(request).await?.into_inner();
-            found(docker::node_network(&network), &network)
+            found(view::node_network(&network), &network)
         }
         Kind::Network => {
             let request = GetNetworkRequest { network: name };
             let network = client.control.get_network(request).await?.into_inner();
-            found(docker::network(&network), &network)
+            found(view::network(&network), &network)
         }
         Kind::Volume => {
             let volume = client.volumes.inspect_volume(VolumeRequest { name }).await?.into_inner();
-            found(docker::volume(&volume), &volume)
+            found(view::volume(&volume), &volume)
         }
         Kind::Service => {
             let answer = client.control.get_service(GetServiceRequest { service: name }).await?;
             let service = answer.into_inner().service.ok_or_else(gone)?;
-            found(docker::service(&service), &service)
+            found(view::service(&service), &service)
         }
         Kind::Task => {
             let tasks = client.control.list_tasks(ListTasksRequest::default()).await?;
             let is_it = |task: &Task| task.id.starts_with(&name);
             let task = tasks.into_inner().tasks.into_iter().find(is_it).ok_or_else(gone)?;
-            found(docker::task(&task), &task)
+            found(view::task(&task), &task)
         }
         Kind::Node => {
             let node = node::named(client, name).await?;
             let answer = client.control.get_node(GetNodeRequest { node }).await?;
             let node = answer.into_inner().node.ok_or_else(gone)?;
-            found(docker::node(&node), &node)
+            found(view::node(&node), &node)
         }
         Kind::Secret => payload(client, PayloadKind::Secret, name).await?,
         Kind::Config => payload(client, PayloadKind::Config, name).await?,
@@ -138,7 +137,7 @@ pub(super) async fn one(
 
 async fn payload(client: &mut Client, kind: PayloadKind, name: String) -> Result<Found, Status> {
     let summary = summary(client, kind, name).await?;
-    Ok(found(docker::payload(&summary.payload.clone().unwrap_or_default()), &summary))
+    Ok(found(view::payload(&summary.payload.clone().unwrap_or_default()), &summary))
 }
 
 /// As it is listed, with a config's data in it.

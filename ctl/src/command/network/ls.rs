@@ -1,13 +1,13 @@
 //! `ctl network ls`.
 
 use clap::Args;
+use shoal_docker::filter::{Filter, FilterError, has_label, pass, pattern, truth};
+use shoal_docker::object;
 use shoal_proto::v1::{GetNetworkRequest, ListNetworksRequest, Network};
 use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::command::Ids;
-use crate::command::filter::{Filter, has_label, pass, pattern, truth};
-use crate::template::object;
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural;
 use crate::ui::output::short;
@@ -29,14 +29,9 @@ pub(crate) struct Ls {
 
 const KEYS: [&str; 7] = ["name", "id", "label", "dangling", "driver", "scope", "type"];
 
-fn filter(text: &str) -> Result<Filter, String> {
+fn filter(text: &str) -> Result<Filter, FilterError> {
     let filter = Filter::with_pattern(text, &KEYS)?;
-    match filter.key {
-        "dangling" if truth(&filter.value).is_none() => {
-            Err(format!("dangling={}: want true or false", filter.value))
-        }
-        _ => Ok(filter),
-    }
+    if filter.key == "dangling" { filter.boolean() } else { Ok(filter) }
 }
 
 fn matches(filters: &[Filter], network: &Network) -> bool {

@@ -3,14 +3,14 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_docker::filter::{Filter, FilterError, has_label, pass};
+use shoal_docker::object;
 use shoal_proto::v1::{ListPayloadsRequest, PayloadKind, PayloadSpec, PayloadSummary};
 use shoal_proto::{ByteSize, Timestamp};
 
 use crate::client::Client;
 use crate::command::Ids;
-use crate::command::filter::{Filter, has_label, pass};
 use crate::command::inspect::{self, Look};
-use crate::template::object;
 use crate::ui::batch::Outcome;
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural;
@@ -42,7 +42,7 @@ pub(crate) struct Inspect {
     pretty: bool,
 }
 
-fn filter(text: &str) -> Result<Filter, String> {
+fn filter(text: &str) -> Result<Filter, FilterError> {
     Filter::parse(text, &["id", "name", "label"])
 }
 
@@ -217,6 +217,6 @@ mod tests {
             shows("name=shop_") && shows("id=p") && shows("label=team") && shows("label=team=a")
         );
         assert!(!shows("name=app") && !shows("label=team=b"));
-        assert!(filter("size=1").unwrap_err().contains("id, name, label"));
+        assert!(filter("size=1").unwrap_err().to_string().contains("id, name, label"));
     }
 }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
+use shoal_docker::object;
 use shoal_proto::v1::{
     CreatePayloadRequest, ListPayloadsRequest, PayloadKind, PayloadSpec, PayloadSummary,
     RemovePayloadRequest, UpdatePayloadRequest,
@@ -16,7 +17,6 @@ use tonic::Code;
 use crate::client::Client;
 use crate::command::Ids;
 use crate::command::login;
-use crate::template::object;
 use crate::ui::batch::Outcome;
 use crate::ui::listing::{Row, Table};
 use crate::ui::time;

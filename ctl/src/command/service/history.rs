@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde_json::Value;
+use shoal_docker::object;
 use shoal_proto::api::json;
 use shoal_proto::v1::{
     GetServiceRequest, PayloadKind, PayloadReference, ServiceRevision, ServiceSpec,
@@ -12,7 +13,6 @@ use shoal_proto::v1::{
 
 use crate::client::Client;
 use crate::command::Listing;
-use crate::template::object;
 use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
 

@@ -3,6 +3,8 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_docker::filter::{Filter, FilterError, has_label, pass};
+use shoal_docker::object;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{ListServicesRequest, ServiceSummary};
 
@@ -10,8 +12,6 @@ use super::mode;
 use super::options::port::published;
 use crate::client::Client;
 use crate::command::Ids;
-use crate::command::filter::{Filter, has_label, pass};
-use crate::template::object;
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural;
 use crate::ui::output::short;
@@ -28,12 +28,9 @@ pub(crate) struct Ls {
 
 const MODES: [&str; 4] = ["replicated", "global", "replicated-job", "global-job"];
 
-fn filter(text: &str) -> Result<Filter, String> {
+fn filter(text: &str) -> Result<Filter, FilterError> {
     let filter = Filter::parse(text, &["name", "id", "label", "mode"])?;
-    if filter.key == "mode" && !MODES.contains(&filter.value.as_str()) {
-        return Err(format!("mode: {:?} is unknown; there are {}", filter.value, MODES.join(", ")));
-    }
-    Ok(filter)
+    if filter.key == "mode" { filter.one_of(&MODES) } else { Ok(filter) }
 }
 
 fn matches(filters: &[Filter], summary: &ServiceSummary) -> bool {
@@ -120,6 +117,6 @@ mod tests {
         for text in ["name=web", "id=b", "label=other", "mode=global-job"] {
             assert!(!shows(text), "{text}");
         }
-        assert!(filter("mode=both").unwrap_err().contains("global-job"));
+        assert!(filter("mode=both").unwrap_err().to_string().contains("global-job"));
     }
 }

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use shoal_docker::filter::wildcard;
 use shoal_proto::v1::{
     GetInfoRequest, ListNodesRequest, ListStacksRequest, ListVolumesRequest, NodeState, StackSpec,
     Volume, VolumeRequest,
@@ -11,7 +12,6 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use crate::client::Client;
-use crate::command::filter::wildcard;
 use crate::stream_resume::RETRY;
 use crate::ui::batch::Outcome;
 use crate::ui::output;

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{DiskUsageRequest, DiskUsageResponse, ImageUsage, UsageTotal, Volume};
 
@@ -11,7 +12,6 @@ use crate::client::Client;
 use crate::command::build::cache;
 use crate::command::container::ls;
 use crate::command::image;
-use crate::template::object;
 use crate::ui::listing::{Format, Row, Table};
 use crate::ui::output;
 

@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value as Json;
+use shoal_docker::filter::Filter;
+use shoal_docker::filter::container::Built;
 use shoal_proto::v1::{ContainerSummary, InspectImageRequest};
 
 use crate::client::Client;
-use crate::command::filter::Filter;
-
-/// The ids of images by those that they are built on, as the filters name them.
-pub(super) type Built = BTreeMap<String, BTreeSet<String>>;
 
 /// Looks at the images of the containers, where a filter asks for it.
 pub(super) async fn built_on(

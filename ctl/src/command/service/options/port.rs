@@ -1,5 +1,6 @@
 //! Published ports of services: the short form of `docker run`, or a long one.
 
+use shoal_docker::text::port_range;
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 use crate::command::container::port::{self, Published};
@@ -30,7 +31,7 @@ fn long(text: &str) -> Result<PortSpec, String> {
             "target" => spec.target_port = number()?,
             // As in Docker: whatever number there is.
             "published" if ["", "0"].contains(&value) => {}
-            "published" => match port::range(value) {
+            "published" => match port_range(value) {
                 Some((one, last)) if one == last => spec.published_port = one.into(),
                 Some((from, to)) => {
                     (spec.published_from, spec.published_to) = (from.into(), to.into());

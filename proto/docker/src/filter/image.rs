@@ -2,22 +2,22 @@
 
 use shoal_proto::v1::ImageSummary;
 
-use crate::command::filter::{Filter, pass, truth, wildcard};
+use super::{Filter, FilterError, pass, truth, wildcard};
 
-pub(super) const REFERENCE: &str = "reference";
+/// The key of the filter that matches image names.
+pub const REFERENCE: &str = "reference";
 
+/// Parses a filter for image listings.
+///
 /// # Errors
-/// A key that is unknown, or a value that it never has.
-pub(super) fn parse(text: &str) -> Result<Filter, String> {
+/// Fails if the key is unknown or the value is invalid for the key.
+pub fn parse(text: &str) -> Result<Filter, FilterError> {
     let filter = Filter::parse(text, &[REFERENCE, "dangling", "label", "before", "since"])?;
-    if filter.key == "dangling" && truth(&filter.value).is_none() {
-        return Err(format!("dangling={}: want true or false", filter.value));
-    }
-    Ok(filter)
+    if filter.key == "dangling" { filter.boolean() } else { Ok(filter) }
 }
 
 /// The labels that they are to have: the agent is asked for those.
-pub(super) fn labels(filters: &[Filter]) -> Vec<String> {
+pub fn labels(filters: &[Filter]) -> Vec<String> {
     let labels = filters.iter().filter(|filter| filter.key == "label");
     labels.map(|filter| filter.value.clone()).collect()
 }
@@ -26,13 +26,17 @@ pub(super) fn labels(filters: &[Filter]) -> Vec<String> {
 ///
 /// # Errors
 /// There is no image that others are to be older or newer than.
-pub(super) fn keep(filters: &[Filter], images: &mut Vec<ImageSummary>) -> Result<(), String> {
+pub fn keep(filters: &[Filter], images: &mut Vec<ImageSummary>) -> Result<(), FilterError> {
     let time = |image: &ImageSummary| image.created.map(|at| (at.seconds, at.nanos));
     let mut times = Vec::new();
     for Filter { key, value } in filters.iter().filter(|one| ["before", "since"].contains(&one.key))
     {
         let found = images.iter().find(|image| is_called(image, value));
-        let found = found.ok_or_else(|| format!("{key}: no such image: {value}"))?;
+        let found = found.ok_or_else(|| FilterError::NotFound {
+            key,
+            kind: "image",
+            name: value.clone(),
+        })?;
         times.push((value.clone(), time(found)));
     }
     let time_of = |name: &str| times.iter().find(|(own, _)| own == name).and_then(|(_, at)| *at);

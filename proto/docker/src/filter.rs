@@ -1,28 +1,35 @@
 //! `--filter KEY=VALUE`, as listings take it.
 
+pub mod container;
+mod error;
+pub mod image;
+pub mod task;
+
 use std::collections::BTreeMap;
 
 use regex::bytes::{Regex, RegexBuilder};
 
+pub use error::FilterError;
+
 /// One filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Filter {
+pub struct Filter {
     /// One of those that the listing knows.
-    pub(super) key: &'static str,
-    pub(super) value: String,
+    pub key: &'static str,
+    /// The text after the first `=`, trimmed.
+    pub value: String,
 }
 
 impl Filter {
     /// # Errors
     /// Not `KEY=VALUE`, or a key that the listing doesn't know.
-    pub(super) fn parse(text: &str, known: &[&'static str]) -> Result<Self, String> {
-        let list = || known.join(", ");
+    pub fn parse(text: &str, known: &[&'static str]) -> Result<Self, FilterError> {
         let Some((key, value)) = text.split_once('=') else {
-            return Err(format!("{text:?} is not KEY=VALUE; the keys are {}", list()));
+            return Err(FilterError::Syntax { text: text.to_owned(), keys: known.to_vec() });
         };
         match known.iter().find(|known| known.eq_ignore_ascii_case(key.trim())) {
             Some(key) => Ok(Self { key, value: value.trim().to_owned() }),
-            None => Err(format!("the filter {key:?} is unknown; there are {}", list())),
+            None => Err(FilterError::UnknownKey { key: key.to_owned(), keys: known.to_vec() }),
         }
     }
 
@@ -30,18 +37,49 @@ impl Filter {
     ///
     /// # Errors
     /// As of [`Self::parse`], or the pattern is none.
-    pub(super) fn with_pattern(text: &str, known: &[&'static str]) -> Result<Self, String> {
+    pub fn with_pattern(text: &str, known: &[&'static str]) -> Result<Self, FilterError> {
         let filter = Self::parse(text, known)?;
         match filter.key {
             "name" => pattern(&filter.value).map(|_| filter),
             _ => Ok(filter),
         }
     }
+
+    /// Returns the filter if its value is in `values`.
+    ///
+    /// # Errors
+    /// Returns [`FilterError::InvalidValue`] otherwise.
+    pub fn one_of(self, values: &[impl AsRef<str>]) -> Result<Self, FilterError> {
+        let values: Vec<&str> = values.iter().map(AsRef::as_ref).collect();
+        match values.contains(&self.value.as_str()) {
+            true => Ok(self),
+            false => Err(self.invalid(&format!("one of {}", values.join(", ")))),
+        }
+    }
+
+    /// Returns the filter if its value is a boolean.
+    ///
+    /// # Errors
+    /// Returns [`FilterError::InvalidValue`] otherwise.
+    pub fn boolean(self) -> Result<Self, FilterError> {
+        match truth(&self.value) {
+            Some(_) => Ok(self),
+            None => Err(self.invalid("true or false")),
+        }
+    }
+
+    fn invalid(self, expected: &str) -> FilterError {
+        FilterError::InvalidValue {
+            key: self.key,
+            value: self.value,
+            expected: expected.to_owned(),
+        }
+    }
 }
 
 /// Whether something is to be shown: one filter of each key that is given lets it through; of labels, as in Docker,
 /// it must have all, and none of those that it is not to have (`label!`).
-pub(super) fn pass(filters: &[Filter], matches: impl Fn(&Filter) -> bool) -> bool {
+pub fn pass(filters: &[Filter], matches: impl Fn(&Filter) -> bool) -> bool {
     filters.iter().all(|filter| {
         if filter.key.starts_with("label") {
             return matches(filter);
@@ -55,13 +93,13 @@ pub(super) fn pass(filters: &[Filter], matches: impl Fn(&Filter) -> bool) -> boo
 ///
 /// # Errors
 /// It is none.
-pub(super) fn pattern(text: &str) -> Result<Regex, String> {
+pub fn pattern(text: &str) -> Result<Regex, FilterError> {
     // Names are ASCII, and so is what \w and \d mean there.
-    RegexBuilder::new(text).unicode(false).build().map_err(|error| format!("name: {error}"))
+    RegexBuilder::new(text).unicode(false).build().map_err(FilterError::Pattern)
 }
 
 /// As Docker reads `dangling=` and its like.
-pub(super) fn truth(value: &str) -> Option<bool> {
+pub fn truth(value: &str) -> Option<bool> {
     match value {
         "true" | "1" => Some(true),
         "false" | "0" => Some(false),
@@ -70,7 +108,7 @@ pub(super) fn truth(value: &str) -> Option<bool> {
 }
 
 /// Whether a text is what the pattern says: `*` is anything but a slash, `?` one letter of it.
-pub(super) fn wildcard(pattern: &str, text: &str) -> bool {
+pub fn wildcard(pattern: &str, text: &str) -> bool {
     let Some(first) = pattern.chars().next() else { return text.is_empty() };
     let rest = &pattern[first.len_utf8()..];
     match (first, text.chars().next()) {
@@ -86,7 +124,7 @@ pub(super) fn wildcard(pattern: &str, text: &str) -> bool {
 }
 
 /// `NAME`, or `NAME=VALUE`.
-pub(super) fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
+pub fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
     match wanted.split_once('=') {
         Some((name, value)) => labels.get(name).is_some_and(|own| own == value),
         None => labels.contains_key(wanted),
@@ -104,7 +142,7 @@ mod tests {
         assert_eq!(Filter::parse("name=a=b", &KNOWN).unwrap().value, "a=b");
         assert_eq!(Filter::parse("Name = a", &KNOWN).unwrap().value, "a");
         for wrong in ["name", "nme=a", "=a"] {
-            let error = Filter::parse(wrong, &KNOWN).unwrap_err();
+            let error = Filter::parse(wrong, &KNOWN).unwrap_err().to_string();
             assert!(error.contains("name, state"), "{error}");
         }
     }

@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 };
 
 use super::{nanoseconds, time};
-use crate::template::{Value, object};
+use crate::{Value, object};
 
 fn version(meta: &Meta) -> Value {
     object! { "Index": meta.version }
@@ -26,7 +26,7 @@ fn resources(resources: Option<&Resources>) -> Value {
 }
 
 /// Docker's swarm.Node; `Reserved` and `Free` are beside it.
-pub(crate) fn node(node: &Node) -> Value {
+pub fn node(node: &Node) -> Value {
     let spec = node.spec.clone().unwrap_or_default();
     let host = node.description.clone().unwrap_or_default();
     let status = node.status.clone().unwrap_or_default();
@@ -77,7 +77,7 @@ pub(crate) fn node(node: &Node) -> Value {
 }
 
 /// Docker's swarm.Secret and swarm.Config; a config with its data.
-pub(crate) fn payload(payload: &Payload) -> Value {
+pub fn payload(payload: &Payload) -> Value {
     let spec = payload.spec.clone().unwrap_or_default();
     let meta = payload.meta.unwrap_or_default();
     let data = match spec.kind() {
@@ -103,7 +103,7 @@ pub(crate) fn payload(payload: &Payload) -> Value {
 }
 
 /// Docker's swarm.Service.
-pub(crate) fn service(service: &Service) -> Value {
+pub fn service(service: &Service) -> Value {
     let spec = service.spec.clone().unwrap_or_default();
     let meta = service.meta.unwrap_or_default();
     let vip = |vip: &shoal_proto::v1::Vip| {
@@ -330,7 +330,7 @@ fn mount(mount: &Mount) -> Value {
 }
 
 /// Docker's swarm.Task.
-pub(crate) fn task(task: &Task) -> Value {
+pub fn task(task: &Task) -> Value {
     let meta = task.meta.unwrap_or_default();
     let status = task.status.clone().unwrap_or_default();
     let attached = task.networks.iter().map(|network| {
@@ -363,48 +363,5 @@ pub(crate) fn task(task: &Task) -> Value {
         },
         "DesiredState": task.desired_state().to_string(),
         "NetworksAttachments": attached.collect::<Vec<_>>(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_proto::v1::PayloadSpec;
-
-    use super::*;
-    use crate::template::Template;
-
-    #[test]
-    fn templates_have_a_configs_text_and_json_has_base64() {
-        let spec = PayloadSpec { kind: PayloadKind::Config.into(), ..PayloadSpec::default() };
-        let data = b"level=info".to_vec();
-        let shown = payload(&Payload { spec: Some(spec), data, ..Payload::default() });
-        for text in ["{{printf \"%s\" .Spec.Data}}", "{{.Spec.Data}}", "{{lower .Spec.Data}}"] {
-            let rendered = Template::parse(text).unwrap().render(&shown);
-            assert_eq!(rendered.as_deref(), Ok("level=info"), "{text}");
-        }
-        assert_eq!(shown.to_json()["Spec"]["Data"], "bGV2ZWw9aW5mbw==");
-    }
-
-    #[test]
-    fn what_scripts_ask_of_services_and_nodes_is_there() {
-        let container = ContainerSpec { image: "web:1".to_owned(), ..ContainerSpec::default() };
-        let task = TaskSpec { container: Some(container), ..TaskSpec::default() };
-        let spec =
-            ServiceSpec { name: "web".to_owned(), task: Some(task), ..ServiceSpec::default() };
-        let port = PortSpec { published_port: 8080, target_port: 80, ..PortSpec::default() };
-        let shown = service(&Service { spec: Some(spec), ports: vec![port], ..Service::default() });
-        let render =
-            |value: &Value, text: &str| Template::parse(text).unwrap().render(value).unwrap();
-        for (template, expected) in [
-            ("{{.Spec.Name}} {{.Spec.TaskTemplate.ContainerSpec.Image}}", "web web:1"),
-            ("{{.Spec.Mode.Replicated.Replicas}}", "1"),
-            ("{{range .Endpoint.Ports}}{{.PublishedPort}}:{{.TargetPort}}{{end}}", "8080:80"),
-            ("{{if .UpdateStatus}}{{.UpdateStatus.State}}{{end}}", ""),
-            ("{{with .Spec.TaskTemplate.ContainerSpec}}<{{.User}}> {{.Command}}{{end}}", "<> []"),
-        ] {
-            assert_eq!(render(&shown, template), expected, "{template}");
-        }
-        let shown = node(&Node { manager: ManagerState::Leader.into(), ..Node::default() });
-        assert_eq!(render(&shown, "{{.ManagerStatus.Leader}} {{.Spec.Role}}"), "true worker");
     }
 }

@@ -10,10 +10,10 @@ use shoal_proto::v1::{
 };
 
 use super::{nanoseconds, time};
-use crate::template::{Value, object};
+use crate::{Value, object};
 
 /// Docker's types.ContainerJSON.
-pub(crate) fn container(found: &InspectContainerResponse) -> Value {
+pub fn container(found: &InspectContainerResponse) -> Value {
     let summary = found.summary.clone().unwrap_or_default();
     let config = found.config.clone().unwrap_or_default();
     let spec = config.spec.clone().unwrap_or_default();
@@ -375,102 +375,4 @@ fn endpoint(network: &ContainerNetworkInfo) -> Value {
 fn split(cidr: &str) -> (&str, i64) {
     let (address, length) = cidr.split_once('/').unwrap_or((cidr, ""));
     (address, length.parse().unwrap_or(0))
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_proto::ProtoDuration;
-    use shoal_proto::v1::{ContainerLimits, ContainerSummary};
-
-    use super::*;
-    use crate::template::Template;
-
-    fn shown(template: &str) -> String {
-        let spec = ContainerSpec {
-            image: "web:1".to_owned(),
-            env: vec!["LEVEL=debug".to_owned(), "HOME".to_owned()],
-            set_args: true,
-            args: vec!["serve".to_owned()],
-            links: ["db=db", "data=db"].map(str::to_owned).to_vec(),
-            stop_grace_period: Some(ProtoDuration::default()),
-            limits: Some(ContainerLimits { memory_bytes: 5, ..ContainerLimits::default() }),
-            ..ContainerSpec::default()
-        };
-        let port = |published_port, target_port| PortSpec {
-            published_port,
-            target_port,
-            ..PortSpec::default()
-        };
-        let config = ContainerConfig {
-            name: "web".to_owned(),
-            spec: Some(spec),
-            ports: vec![port(8080, 80)],
-            ..ContainerConfig::default()
-        };
-        let mut state = ContainerStateInfo { pid: 7, ..ContainerStateInfo::default() };
-        state.set_status(ContainerStatus::Running);
-        let network = ContainerNetworkInfo {
-            name: "back".to_owned(),
-            address: "10.0.0.5/24".to_owned(),
-            ..ContainerNetworkInfo::default()
-        };
-        let image = r#"{"config": {"Env": ["PATH=/bin", "HOME=/", "LEVEL=info"], "User": "app",
-            "Entrypoint": ["/web"], "Cmd": ["help"], "Volumes": {"/data": {}}, "Labels": {"a": "b"}}}"#;
-        let found = InspectContainerResponse {
-            summary: Some(ContainerSummary {
-                id: "0123456789abcdef".to_owned(),
-                state: Some(state),
-                ports: vec![port(8080, 80), port(0, 90)],
-                ..ContainerSummary::default()
-            }),
-            config: Some(config),
-            args: vec!["/web".to_owned(), "serve".to_owned()],
-            address: "10.0.0.5".to_owned(),
-            mounts: vec![ContainerMountInfo {
-                r#type: "bind".to_owned(),
-                target: "/etc".to_owned(),
-                ..ContainerMountInfo::default()
-            }],
-            networks: vec![network],
-            image_config: image.to_owned(),
-            ..InspectContainerResponse::default()
-        };
-        Template::parse(template).unwrap().render(&container(&found)).unwrap()
-    }
-
-    #[test]
-    fn a_container_is_shown_as_it_is_with_what_its_image_brings() {
-        for (template, expected) in [
-            ("{{.Name}} {{.Id}} {{.ID}}", "/web 0123456789abcdef 0123456789abcdef"),
-            ("{{.State.Running}} {{.State.Status}} {{.State.Pid}}", "true running 7"),
-            ("{{if .State.Health}}a{{end}}", ""),
-            ("<{{.Config.StopSignal}}> {{.SizeRw}}", "<> <nil>"),
-            ("{{range .Mounts}}{{.Type}}{{.Name}} {{.Destination}}{{end}}", "bind /etc"),
-            ("{{.Config.Env}}", "[LEVEL=debug PATH=/bin]"),
-            ("{{.Config.User}} {{.Config.Hostname}}", "app 0123456789ab"),
-            ("{{.Config.Entrypoint}} {{.Config.Cmd}}", "[/web] [serve]"),
-            (
-                "{{json .Config.Volumes}} {{json .Config.ExposedPorts}}",
-                r#"{"/data":{}} {"80/tcp":{}}"#,
-            ),
-            ("{{.Config.Labels.a}} {{index .Config.Labels \"a\"}}", "b b"),
-            ("{{.Path}} {{.Args}}", "/web [serve]"),
-            ("{{.NetworkSettings.IPAddress}}/{{.NetworkSettings.IPPrefixLen}}", "10.0.0.5/24"),
-            ("{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", "10.0.0.5"),
-            ("{{(index (index .NetworkSettings.Ports \"80/tcp\") 0).HostPort}}", "8080"),
-            (
-                "{{range $p, $c := .NetworkSettings.Ports}}{{$p}}={{len $c}} {{end}}",
-                "80/tcp=1 90/tcp=0 ",
-            ),
-            (
-                "{{json .HostConfig.PortBindings}}",
-                r#"{"80/tcp":[{"HostIp":"","HostPort":"8080"}]}"#,
-            ),
-            ("{{.HostConfig.Links}} {{.Config.StopTimeout}}", "[/db:/web/db /db:/web/data] 0"),
-            ("{{.HostConfig.Memory}} {{.HostConfig.MemorySwap}}", "5 10"),
-            ("{{.HostConfig.NetworkMode}} {{.HostConfig.RestartPolicy.Name}}", "default no"),
-        ] {
-            assert_eq!(shown(template), expected, "{template}");
-        }
-    }
 }

@@ -2,8 +2,8 @@
 
 use shoal_proto::v1::{Health, Task, TaskState};
 
-use super::{desired, health, name_of, state};
-use crate::command::filter::{Filter, pass};
+use super::{Filter, FilterError, pass};
+use crate::status::{desired, health, health_name, name_of, state};
 
 const KEYS: [&str; 6] = ["name", "id", "node", "desired-state", "state", "health"];
 
@@ -34,34 +34,22 @@ const DESIRED: [TaskState; 5] = [
 
 const HEALTH: [Health; 4] = [Health::None, Health::Starting, Health::Healthy, Health::Unhealthy];
 
-fn health_word(health: Health) -> String {
-    match health {
-        Health::None => "none".to_owned(),
-        known => known.to_string(),
-    }
-}
-
+/// Parses a filter for task listings.
+///
 /// # Errors
-/// A key that is unknown, or a state that there is not.
-pub(super) fn parse(text: &str) -> Result<Filter, String> {
+/// Fails if the key is unknown or the value is invalid for the key.
+pub fn parse(text: &str) -> Result<Filter, FilterError> {
     let filter = Filter::parse(text, &KEYS)?;
-    let words: Vec<String> = match filter.key {
-        "desired-state" => DESIRED.iter().map(ToString::to_string).collect(),
-        "state" => STATES.iter().map(ToString::to_string).collect(),
-        "health" => HEALTH.into_iter().map(health_word).collect(),
-        _ => return Ok(filter),
-    };
-    match words.contains(&filter.value) {
-        true => Ok(filter),
-        false => {
-            let Filter { key, value } = filter;
-            Err(format!("{key}: {value:?} is unknown; there are {}", words.join(", ")))
-        }
+    match filter.key {
+        "desired-state" => filter.one_of(&DESIRED.map(|state| state.to_string())),
+        "state" => filter.one_of(&STATES.map(|state| state.to_string())),
+        "health" => filter.one_of(&HEALTH.map(health_name)),
+        _ => Ok(filter),
     }
 }
 
 /// `node`: the name of its node. `is_node` tells whether one is called so: only what is no name is the beginning of an id.
-pub(super) fn matches(
+pub fn matches(
     filters: &[Filter],
     task: &Task,
     node: &str,
@@ -74,7 +62,7 @@ pub(super) fn matches(
         "node" => !value.is_empty() && task.node_id.starts_with(value.as_str()),
         "desired-state" => desired(task).to_string() == *value,
         "state" => state(task).to_string() == *value,
-        _ => health_word(health(task)) == *value,
+        _ => health_name(health(task)) == value,
     })
 }
 
@@ -142,7 +130,7 @@ mod tests {
             ("state=up", "preparing"),
             ("health=ill", "unhealthy"),
         ] {
-            let error = parse(text).unwrap_err();
+            let error = parse(text).unwrap_err().to_string();
             assert!(error.contains(known), "{error}");
         }
     }

@@ -1,12 +1,16 @@
 //! Which containers `ctl ps` shows: the filters of `docker ps`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{ContainerStatus, ContainerSummary, PortSpec};
 
-use super::ancestor::Built;
-use super::{health, word};
-use crate::command::container::port::range;
-use crate::command::filter::{Filter, has_label, pass, pattern, truth};
+use super::{Filter, FilterError, has_label, pass, pattern, truth};
+use crate::status::{health_name, status_name};
+use crate::text::port_range;
+
+/// The ids of images by those that they are built on, as the filters name them.
+pub type Built = BTreeMap<String, BTreeSet<String>>;
 
 const KEYS: [&str; 14] = [
     "name", "id", "status", "label", "ancestor", "health", "exited", "volume", "network",
@@ -17,41 +21,34 @@ const STATUS: [&str; 7] =
     ["created", "running", "paused", "restarting", "exited", "removing", "dead"];
 const HEALTH: [&str; 4] = ["none", "starting", "healthy", "unhealthy"];
 
+/// Parses a filter for container listings.
+///
 /// # Errors
-/// A key that is unknown, or a value that it never has.
-pub(super) fn parse(text: &str) -> Result<Filter, String> {
+/// Fails if the key is unknown or the value is invalid for the key.
+pub fn parse(text: &str) -> Result<Filter, FilterError> {
     let filter = Filter::parse(text, &KEYS)?;
-    let Filter { key, value } = &filter;
-    let one_of = |words: &[&str]| match words.contains(&value.as_str()) {
-        true => Ok(()),
-        false => Err(format!("{key}: {value:?} is unknown; there are {}", words.join(", "))),
-    };
-    match *key {
-        "name" => pattern(value).map(drop)?,
-        "status" => one_of(&STATUS)?,
-        "health" => one_of(&HEALTH)?,
-        "exited" => {
-            value.parse::<i32>().map_err(|_| format!("exited: {value:?} is no exit code"))?;
+    match filter.key {
+        "name" => pattern(&filter.value).map(|_| filter),
+        "status" => filter.one_of(&STATUS),
+        "health" => filter.one_of(&HEALTH),
+        "exited" if filter.value.parse::<i32>().is_err() => Err(filter.invalid("an exit code")),
+        "publish" | "expose" if ports(&filter.value).is_none() => {
+            Err(filter.invalid("PORT[-PORT][/PROTOCOL]"))
         }
-        "publish" | "expose" => {
-            ports(value)
-                .ok_or_else(|| format!("{key}: {value:?} is not PORT[-PORT][/PROTOCOL]"))?;
-        }
-        "is-task" => truth(value).map(drop).ok_or("is-task: want true or false")?,
-        _ => {}
+        "is-task" => filter.boolean(),
+        _ => Ok(filter),
     }
-    Ok(filter)
 }
 
 /// First, last, and the protocol.
 fn ports(text: &str) -> Option<(u16, u16, &str)> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let (first, last) = range(ports)?;
+    let (first, last) = port_range(ports)?;
     ["tcp", "udp", "sctp"].contains(&protocol).then_some((first, last, protocol))
 }
 
 /// Whether containers that don't run are looked at too.
-pub(super) fn is_about_all(filters: &[Filter]) -> bool {
+pub fn is_about_all(filters: &[Filter]) -> bool {
     filters.iter().any(|filter| ["status", "exited"].contains(&filter.key))
 }
 
@@ -59,17 +56,21 @@ pub(super) fn is_about_all(filters: &[Filter]) -> bool {
 ///
 /// # Errors
 /// There is no container that others are to be older or newer than.
-pub(super) fn keep(
+pub fn keep(
     filters: &[Filter],
     built: &Built,
     containers: &mut Vec<ContainerSummary>,
-) -> Result<(), String> {
+) -> Result<(), FilterError> {
     let mut times = Vec::new();
     for Filter { key, value } in filters {
         if ["before", "since"].contains(key) {
             let called = containers.iter().find(|one| one.name == *value);
             let found = called.or_else(|| containers.iter().find(|one| one.id.starts_with(value)));
-            let found = found.ok_or_else(|| format!("{key}: no such container: {value}"))?;
+            let found = found.ok_or_else(|| FilterError::NotFound {
+                key,
+                kind: "container",
+                name: value.clone(),
+            })?;
             times.push((value.clone(), order(found.created_at.as_ref())));
         }
     }
@@ -103,13 +104,13 @@ fn matches(
                 || pattern.is_match(format!("/{}", one.name).as_bytes())
         }),
         "id" => one.id.starts_with(value.as_str()),
-        "status" => word(state.status()) == value,
+        "status" => status_name(state.status()) == value,
         "label" => has_label(&one.labels, value),
         "ancestor" => {
             is_made_of(one, value)
                 || built.get(value).is_some_and(|images| images.contains(&one.image_id))
         }
-        "health" => health(state.health()) == value,
+        "health" => health_name(state.health()) == value,
         "exited" => {
             state.status() == ContainerStatus::Exited && value.parse() == Ok(state.exit_code)
         }
@@ -213,19 +214,20 @@ mod tests {
     #[test]
     fn a_value_that_there_is_not_is_refused_with_those_that_there_are() {
         for (text, said) in [
-            ("status=up", "there are created, running"),
+            ("status=up", "one of created, running"),
             ("health=ill", "unhealthy"),
-            ("exited=a", "no exit code"),
+            ("exited=a", "an exit code"),
             ("publish=http", "PORT"),
             ("name=(", "name: "),
             ("nme=a", "name, id"),
         ] {
-            let error = parse(text).unwrap_err();
+            let error = parse(text).unwrap_err().to_string();
             assert!(error.contains(said), "{error}");
         }
         assert!(
             keep(&[parse("since=x").unwrap()], &Built::new(), &mut Vec::new())
                 .unwrap_err()
+                .to_string()
                 .contains("no such")
         );
     }

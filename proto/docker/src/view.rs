@@ -4,20 +4,20 @@
 mod cluster;
 mod container;
 mod image;
-mod local;
+mod network_volume;
 
-pub(crate) use cluster::{node, payload, service, task};
-pub(crate) use container::container;
-pub(crate) use image::image;
-pub(crate) use local::{network, node_network, volume};
+pub use cluster::{node, payload, service, task};
+pub use container::container;
+pub use image::image;
+pub use network_volume::{network, node_network, volume};
 
 use shoal_proto::{ProtoDuration, Timestamp};
 
-use crate::ui::time;
+use crate::text::rfc3339;
 
 /// RFC 3339; what has not been yet has Go's first moment.
 fn time(stamp: Option<&Timestamp>) -> String {
-    stamp.map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), time::rfc3339)
+    stamp.map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), rfc3339)
 }
 
 /// Nanoseconds, as Go has durations; 0 when unset.
@@ -28,7 +28,7 @@ fn nanoseconds(duration: Option<&ProtoDuration>) -> i64 {
 }
 
 /// A node's address as scripts want it, for ssh or curl.
-pub(crate) fn without_port(address: &str) -> String {
+pub fn without_port(address: &str) -> String {
     address
         .parse::<std::net::SocketAddr>()
         .map_or_else(|_| address.to_owned(), |at| at.ip().to_string())

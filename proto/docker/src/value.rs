@@ -9,14 +9,20 @@ use base64::prelude::BASE64_STANDARD;
 
 /// A value.
 #[derive(Debug, Clone)]
-pub(crate) enum Value {
+pub enum Value {
+    /// An absent value.
     Nothing(Nothing),
+    /// Go's `bool`.
     Bool(bool),
+    /// Any of Go's integer types.
     Int(i64),
+    /// Go's `float64`.
     Float(f64),
+    /// Go's `string`.
     Text(String),
     /// Go's []byte: base64 in JSON, and here the text that they are wherever they are printed.
     Bytes(Vec<u8>),
+    /// A slice.
     List(Vec<Value>),
     /// Any key may be asked for.
     Map(BTreeMap<String, Value>),
@@ -24,14 +30,16 @@ pub(crate) enum Value {
     Struct(Vec<(&'static str, Value)>),
     /// A field of a struct that is not there in JSON, and empty elsewhere (Go's `omitempty`).
     Omitted(Box<Value>),
+    /// A method that templates can call. JSON omits it.
     Method(Method),
 }
 
 /// What Go has for nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Nothing {
+pub enum Nothing {
     /// A key that a map does not have.
     Missing,
+    /// Go's `nil`, which is `null` in JSON.
     Nil,
     /// As nil, and not there in JSON: a pointer.
     Omitted,
@@ -43,7 +51,7 @@ pub(crate) enum Nothing {
 
 /// A function of one text that a value has, such as `.Label "name"`.
 #[derive(Clone)]
-pub(crate) struct Method(pub(crate) Arc<dyn Fn(&str) -> String + Send + Sync>);
+pub struct Method(pub Arc<dyn Fn(&str) -> String + Send + Sync>);
 
 impl fmt::Debug for Method {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -52,35 +60,38 @@ impl fmt::Debug for Method {
 }
 
 /// A struct: `object! { "Id": id, "Name": name }`.
+#[macro_export]
 macro_rules! object {
     ($($name:literal: $value:expr),* $(,)?) => {
-        $crate::template::Value::Struct(vec![$(($name, $crate::template::Value::from($value))),*])
+        $crate::Value::Struct(vec![$(($name, $crate::Value::from($value))),*])
     };
 }
-pub(crate) use object;
 
 impl Value {
-    pub(crate) const MISSING: Self = Self::Nothing(Nothing::Missing);
-    pub(crate) const NIL: Self = Self::Nothing(Nothing::Nil);
-    pub(crate) const OMITTED: Self = Self::Nothing(Nothing::Omitted);
+    /// The result of looking up a missing map key.
+    pub const MISSING: Self = Self::Nothing(Nothing::Missing);
+    /// Go's `nil`.
+    pub const NIL: Self = Self::Nothing(Nothing::Nil);
+    /// A nil pointer that JSON omits.
+    pub const OMITTED: Self = Self::Nothing(Nothing::Omitted);
 
     /// Null in JSON when it is empty.
-    pub(crate) fn list_or_null<T: Into<Self>>(list: Vec<T>) -> Self {
+    pub fn list_or_null<T: Into<Self>>(list: Vec<T>) -> Self {
         if list.is_empty() { Self::Nothing(Nothing::List) } else { list.into() }
     }
 
     /// The same of a map.
-    pub(crate) fn map_or_null<T: Into<Self>>(map: BTreeMap<String, T>) -> Self {
+    pub fn map_or_null<T: Into<Self>>(map: BTreeMap<String, T>) -> Self {
         if map.is_empty() { Self::Nothing(Nothing::Map) } else { map.into() }
     }
 
     /// As it is, but not there in JSON where it is empty.
-    pub(crate) fn or_omitted(self) -> Self {
+    pub fn or_omitted(self) -> Self {
         if self.is_true() { self } else { Self::Omitted(Box::new(self)) }
     }
 
     /// A field of a struct, or an entry of a map.
-    pub(crate) fn get(&self, name: &str) -> Option<&Self> {
+    pub fn get(&self, name: &str) -> Option<&Self> {
         match self {
             Self::Map(entries) => entries.get(name),
             Self::Struct(fields) => {
@@ -98,7 +109,7 @@ impl Value {
     }
 
     /// Whether `if` takes it for true: what is not empty and not zero.
-    pub(super) fn is_true(&self) -> bool {
+    pub fn is_true(&self) -> bool {
         match self {
             Self::Nothing(_) | Self::Omitted(_) => false,
             Self::Bool(value) => *value,
@@ -113,7 +124,7 @@ impl Value {
     }
 
     /// Its type in Go.
-    pub(super) fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> &'static str {
         match self {
             Self::Nothing(Nothing::List) | Self::List(_) => "[]interface {}",
             Self::Nothing(Nothing::Map) | Self::Map(_) => "map[string]interface {}",
@@ -130,11 +141,12 @@ impl Value {
     }
 
     /// The text of [`Self::to_json`] on one line, without anything that a terminal would obey.
-    pub(crate) fn to_json_text(&self) -> String {
-        crate::ui::output::harmless_json(&self.to_json().to_string())
+    pub fn to_json_text(&self) -> String {
+        crate::text::harmless_json(&self.to_json().to_string())
     }
 
-    pub(crate) fn to_json(&self) -> serde_json::Value {
+    /// Converts the value to JSON as Go's `encoding/json` would.
+    pub fn to_json(&self) -> serde_json::Value {
         use serde_json::Value as Json;
         match self {
             Self::Nothing(_) | Self::Method(_) => Json::Null,
@@ -191,7 +203,7 @@ impl fmt::Display for Value {
             Self::Nothing(_) => f.write_str("<nil>"),
             Self::Bool(value) => write!(f, "{value}"),
             Self::Int(number) => write!(f, "{number}"),
-            Self::Float(number) => f.write_str(&super::printf::float(*number)),
+            Self::Float(number) => f.write_str(&crate::text::float(*number)),
             Self::Text(text) => f.write_str(text),
             Self::Omitted(empty) => write!(f, "{empty}"),
             Self::Bytes(bytes) => f.write_str(&String::from_utf8_lossy(bytes)),

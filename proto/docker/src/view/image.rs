@@ -6,10 +6,10 @@ use serde_json::Value as Json;
 use shoal_proto::v1::InspectImageResponse;
 
 use super::container::healthcheck;
-use crate::template::{Value, object};
+use crate::{Value, object};
 
 /// Docker's types.ImageInspect; `ManifestDigest` is beside it.
-pub(crate) fn image(found: &InspectImageResponse) -> Value {
+pub fn image(found: &InspectImageResponse) -> Value {
     let image = found.image.clone().unwrap_or_default();
     let whole: Json = serde_json::from_str(&found.config).unwrap_or_default();
     let text = |name: &str| whole[name].as_str().unwrap_or_default().to_owned();
@@ -63,41 +63,5 @@ fn config(own: &Json) -> Value {
         "OnBuild": list("OnBuild"),
         "Labels": Value::map_or_null(labels),
         "StopSignal": Value::from(text("StopSignal")).or_omitted(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_proto::v1::{ImageLayer, ImageSummary};
-
-    use super::*;
-    use crate::template::Template;
-
-    #[test]
-    fn an_image_is_shown_as_docker_has_it() {
-        let config = r#"{"config": {"Cmd": ["sh"], "Labels": {"a": "b"}, "ExposedPorts": {"80/tcp": {}}},
-            "os": "linux", "architecture": "amd64", "history": [{"comment": "first"}, {"comment": "last"}]}"#;
-        let summary = ImageSummary {
-            id: "sha256:0123".to_owned(),
-            tags: vec!["app:1".to_owned()],
-            ..ImageSummary::default()
-        };
-        let layer = ImageLayer { diff_id: "sha256:a".to_owned(), size: 1, disk_bytes: 2 };
-        let found = InspectImageResponse {
-            image: Some(summary),
-            config: config.to_owned(),
-            layers: vec![layer],
-            ..InspectImageResponse::default()
-        };
-        for (template, expected) in [
-            ("{{.Id}} {{.RepoTags}} {{index .RepoTags 0}}", "sha256:0123 [app:1] app:1"),
-            ("{{.Os}}/{{.Architecture}} {{.Comment}}", "linux/amd64 last"),
-            ("{{.Config.Cmd}} {{.Config.Env}} {{json .Config.Entrypoint}}", "[sh] [] null"),
-            ("{{index .Config.Labels \"a\"}} {{json .Config.ExposedPorts}}", r#"b {"80/tcp":{}}"#),
-            ("{{len .RootFS.Layers}} {{.RootFS.Type}}", "1 layers"),
-        ] {
-            let shown = Template::parse(template).unwrap().render(&image(&found)).unwrap();
-            assert_eq!(shown, expected, "{template}");
-        }
     }
 }

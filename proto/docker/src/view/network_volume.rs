@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use shoal_proto::v1::{GetNetworkResponse, Volume};
 
 use super::time;
-use crate::template::{Value, object};
+use crate::{Value, object};
 
 /// Docker's types.NetworkResource.
-pub(crate) fn network(found: &GetNetworkResponse) -> Value {
+pub fn network(found: &GetNetworkResponse) -> Value {
     shape(found, "overlay", "swarm")
 }
 
 /// The same of one that every node has itself.
-pub(crate) fn node_network(found: &GetNetworkResponse) -> Value {
+pub fn node_network(found: &GetNetworkResponse) -> Value {
     let spec = found.network.as_ref().and_then(|network| network.spec.as_ref());
     let driver = match spec.map_or("", |spec| &spec.name) {
         "none" => "null",
@@ -82,7 +82,7 @@ fn shape(found: &GetNetworkResponse, driver: &str, scope: &str) -> Value {
 }
 
 /// Docker's types.Volume; `UsedBy` is beside it.
-pub(crate) fn volume(volume: &Volume) -> Value {
+pub fn volume(volume: &Volume) -> Value {
     object! {
         "CreatedAt": time(volume.created_at.as_ref()),
         "Driver": &volume.driver,
@@ -92,62 +92,5 @@ pub(crate) fn volume(volume: &Volume) -> Value {
         "Options": volume.options.clone(),
         "Scope": "local",
         "UsedBy": volume.used_by.clone(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_proto::v1::{HeldAddress, Network, NetworkSpec};
-
-    use super::*;
-    use crate::template::Template;
-
-    #[test]
-    fn a_nodes_own_networks_have_dockers_drivers() {
-        for (name, subnet, expected) in [
-            ("bridge", "172.17.0.0/16", "bridge local 172.17.0.1"),
-            ("host", "", "host local "),
-            ("none", "", "null local "),
-        ] {
-            let network = Network {
-                spec: Some(NetworkSpec { name: name.to_owned(), ..NetworkSpec::default() }),
-                subnet: subnet.to_owned(),
-                gateway: "172.17.0.1".to_owned(),
-                ..Network::default()
-            };
-            let found = GetNetworkResponse { network: Some(network), held: Vec::new() };
-            let text = "{{.Driver}} {{.Scope}} {{range .IPAM.Config}}{{.Gateway}}{{end}}";
-            let shown = Template::parse(text).unwrap().render(&node_network(&found)).unwrap();
-            assert_eq!(shown, expected, "{name}");
-        }
-    }
-
-    #[test]
-    fn a_network_tells_its_ranges_and_who_has_which_address() {
-        let spec = NetworkSpec { name: "back".to_owned(), ..NetworkSpec::default() };
-        let network = Network {
-            spec: Some(spec),
-            subnet: "10.1.0.0/24".to_owned(),
-            gateway: "10.1.0.1".to_owned(),
-            subnet6: "fd00::/112".to_owned(),
-            ..Network::default()
-        };
-        let held = HeldAddress {
-            address: "10.1.0.2".to_owned(),
-            holder: "task web.1".to_owned(),
-            name: "web.1".to_owned(),
-            ..HeldAddress::default()
-        };
-        let found = GetNetworkResponse { network: Some(network), held: vec![held] };
-        let shown = |text: &str| Template::parse(text).unwrap().render(&self::network(&found));
-        assert_eq!(shown("{{(index .IPAM.Config 0).Gateway}}").unwrap(), "10.1.0.1");
-        assert_eq!(
-            shown("{{range .IPAM.Config}}{{.Subnet}} {{end}}").unwrap(),
-            "10.1.0.0/24 fd00::/112 "
-        );
-        assert_eq!(
-            shown("{{range .Containers}}{{.Name}}={{.IPv4Address}}{{end}}").unwrap(),
-            "web.1=10.1.0.2/24"
-        );
     }
 }

@@ -1,0 +1,16 @@
+//! Docker-compatible representations of Shoal's objects, for `ctl` and for a Docker API front end.
+//!
+//! - [`view`] converts API messages to the documents that `docker inspect` prints.
+//! - [`Value`] holds such a document, with Go's rules for printing and JSON encoding.
+//! - [`filter`] implements the `--filter` options of Docker's listings.
+//! - [`status`] derives the states that listings display and filters match.
+//!
+//! The crate is pure, which `clippy.toml` enforces. Of Shoal's crates it depends only on `shoal-proto`.
+
+pub mod filter;
+pub mod status;
+pub mod text;
+mod value;
+pub mod view;
+
+pub use value::{Method, Nothing, Value};

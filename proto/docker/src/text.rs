@@ -1,0 +1,48 @@
+//! Text formats that Docker uses for JSON, numbers, timestamps and port ranges.
+
+use jiff::Timestamp as Instant;
+use shoal_proto::Timestamp;
+
+/// JSON escapes only the first of the control characters by itself; U+009B begins a terminal's command too.
+pub fn harmless_json(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter {
+            '\u{7f}'..='\u{9f}' => shown += &format!("\\u{:04x}", u32::from(letter)),
+            letter => shown.push(letter),
+        }
+    }
+    shown
+}
+
+/// The shortest text that is this number; with an exponent from a million on and below 1e-4 (Go, `%v`).
+pub fn float(number: f64) -> String {
+    let size = number.abs();
+    if size == 0.0 || (1e-4..1e6).contains(&size) || !size.is_finite() {
+        return match number {
+            number if number.is_nan() => "NaN".to_owned(),
+            f64::INFINITY => "+Inf".to_owned(),
+            f64::NEG_INFINITY => "-Inf".to_owned(),
+            number => number.to_string(),
+        };
+    }
+    let text = format!("{number:e}");
+    let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+    let (sign, exponent) = match exponent.strip_prefix('-') {
+        Some(exponent) => ('-', exponent),
+        None => ('+', exponent),
+    };
+    format!("{digits}e{sign}{exponent:0>2}")
+}
+
+/// RFC 3339, UTC.
+pub fn rfc3339(stamp: &Timestamp) -> String {
+    Instant::new(stamp.seconds, stamp.nanos).map(|at| at.to_string()).unwrap_or_default()
+}
+
+/// Parses `PORT` or `FIRST-LAST` into an inclusive range. Returns `None` for port 0 or a reversed range.
+pub fn port_range(text: &str) -> Option<(u16, u16)> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+    (0 < first && first <= last).then_some((first, last))
+}
