@@ -274,7 +274,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 async fn dispatch(
     client: &mut Client,
     command: Command,
-    load: Option<stack::Stack>,
+    load: Option<stack::Loaded>,
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::Version(_)

@@ -4,7 +4,6 @@
 mod cli;
 mod command;
 mod host;
-mod pin;
 mod stream_resume;
 mod template;
 mod ui;

@@ -1,20 +1,19 @@
 //! `ctl stack`.
 
-mod beside;
 mod build;
 mod config;
 mod deploy;
 mod files;
-mod here;
 mod push;
+mod source;
 mod variables;
 mod volumes;
-mod written;
+mod working_dir;
+mod writable_dirs;
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
-pub(super) use shoal_compose::Stack;
 use shoal_docker::object;
 use shoal_proto::v1::{
     ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest, RemoveStackRequest,
@@ -32,6 +31,7 @@ use crate::ui::listing::{Row, Table};
 use crate::ui::natural_sort::natural;
 use crate::ui::output;
 use crate::ui::rollout_progress::until_gone;
+pub(super) use files::Loaded;
 use volumes::Volumes;
 
 #[derive(Debug, Subcommand)]
@@ -87,7 +87,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Reads the files that it is about: what is wrong with them is told whether or not an agent is there.
-    pub(super) fn load(&self) -> anyhow::Result<Option<Stack>> {
+    pub(super) fn load(&self) -> anyhow::Result<Option<Loaded>> {
         match self {
             Self::Deploy(args) => args.load().map(Some),
             Self::Build(args) => args.load().map(Some),
@@ -100,12 +100,12 @@ impl Command {
 pub(super) async fn run(
     client: &mut Client,
     command: Command,
-    loaded: Option<Stack>,
+    loaded: Option<Loaded>,
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::Deploy(args) => deploy::run(client, &args, read(loaded)?).await,
         Command::Build(args) => args.run(client, &read(loaded)?).await,
-        Command::Push(args) => args.run(client, &read(loaded)?).await,
+        Command::Push(args) => args.run(client, &read(loaded)?.stack).await,
         // It was done before there was a client.
         Command::Config(_) => Ok(ExitCode::SUCCESS),
         Command::Ls(ids) => ls(client, &ids).await,
@@ -130,7 +130,7 @@ pub(super) async fn run(
     }
 }
 
-fn read(loaded: Option<Stack>) -> anyhow::Result<Stack> {
+fn read(loaded: Option<Loaded>) -> anyhow::Result<Loaded> {
     loaded.ok_or_else(|| anyhow::anyhow!("no file was read"))
 }
 

@@ -73,26 +73,6 @@ pub(crate) fn settings(name: &str) -> Vec<String> {
     File::open().ok().flatten().map(|file| file.texts(name)).unwrap_or_default()
 }
 
-/// Logins for images that services are to have. Who asks for them and has none is told.
-#[derive(Default)]
-pub(crate) struct SentAlong(BTreeMap<String, Option<RegistryLogin>>);
-
-impl SentAlong {
-    pub(crate) fn at(&mut self, image: &str) -> Option<RegistryLogin> {
-        let (registry, _) = image_name::split_registry(image);
-        let ask = || {
-            let login = for_image(image);
-            if login.is_none() {
-                output::note(format!(
-                    "warning: there is no login at {registry} to send along; log in with \"ctl login {registry}\""
-                ));
-            }
-            login
-        };
-        self.0.entry(registry.to_owned()).or_insert_with(ask).clone()
-    }
-}
-
 /// Keeps a login in the place of the one before. Returns the file that has it as it is, unless a program that
 /// Docker's settings name keeps it.
 ///

@@ -28,7 +28,7 @@ pub(in crate::command) type Contexts = BTreeMap<String, Source>;
 
 /// Where files come from.
 #[derive(Debug, Clone)]
-pub(in crate::command) enum Source {
+pub(crate) enum Source {
     Folder(Arc<Held>),
     Archive(Archive),
     /// An address of a repository or archive.
@@ -38,7 +38,7 @@ pub(in crate::command) enum Source {
 
 /// An archive that is read once.
 #[derive(Clone)]
-pub(in crate::command) struct Archive(Arc<Mutex<Option<Box<dyn Read + Send>>>>);
+pub(crate) struct Archive(Arc<Mutex<Option<Box<dyn Read + Send>>>>);
 
 impl std::fmt::Debug for Archive {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -59,7 +59,7 @@ impl Archive {
 
 /// A folder that is held open: it is the same one to the end, whatever becomes of its name.
 #[derive(Debug)]
-pub(in crate::command) struct Held {
+pub(crate) struct Held {
     pub(super) folder: Folder,
     pub(super) path: PathBuf,
     /// What is left out of it, where that is not in its own `.dockerignore`.
@@ -110,6 +110,12 @@ impl Held {
             inode: found.st_ino,
             path: self.path.display().to_string(),
         })
+    }
+}
+
+impl shoal_deploy::build::BuildContext for Source {
+    fn image(reference: String) -> Self {
+        Self::Image(reference)
     }
 }
 

@@ -19,7 +19,7 @@ use super::context::{Archive, Contexts, Held, Piped, Script, Source, is_address,
 use super::export::{Export, Target, around_result};
 use super::ignored_flags::Moot;
 use super::progress::Style;
-use super::run::{Job, Outcome, build};
+use super::run::{Destination, Job, Outcome, build};
 use super::secret::{self, Named};
 use crate::cli::platform::platform;
 use crate::client::Client;
@@ -130,7 +130,6 @@ impl Options {
         let exports = self.exports();
         let foreign = &self.foreign(context);
         let mut job = self.job(context, foreign)?;
-        job.foreign = foreign.clone();
         self.check_results(foreign)?;
         let style = if self.quiet { Style::Quiet } else { self.progress };
         let mut made = BuildDone::default();
@@ -139,8 +138,8 @@ impl Options {
             job.spec.no_cache &= number == 0;
             job.spec.pull &= number == 0;
             job.spec.tags.extend(export.names.iter().map(|name| image_name::tagged(name)));
-            job.export = export.clone();
-            match build(client, vec![job.clone()], style, NonZeroUsize::MIN).await? {
+            let destination = Destination { export: export.clone(), foreign: foreign.clone() };
+            match build(client, vec![job.clone()], &destination, style, NonZeroUsize::MIN).await? {
                 Outcome::Done(mut all) => made = all.pop().unwrap_or_default(),
                 Outcome::Ended(code) => return Ok(code),
             }

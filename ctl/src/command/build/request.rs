@@ -3,6 +3,7 @@
 use std::thread;
 
 use anyhow::bail;
+use shoal_deploy::build::ProgressSender;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request;
 use shoal_proto::v1::builds_client::BuildsClient;
@@ -15,13 +16,10 @@ use tonic::{Code, Status};
 use super::context::{Contexts, Source};
 use super::export::Sink;
 use super::pack;
-use super::run::Job;
+use super::run::{Destination, Job};
 
 /// Messages under way.
 const BACKLOG: usize = 8;
-
-/// What a build has to tell, and which one it is.
-pub(super) type News = (usize, Progress);
 
 /// Builds it. When this is dropped, the agent stops.
 ///
@@ -31,11 +29,12 @@ pub(super) async fn call(
     mut builds: BuildsClient<Channel>,
     number: usize,
     job: Job,
-    news: mpsc::Sender<News>,
+    destination: Destination,
+    news: ProgressSender,
 ) -> anyhow::Result<BuildDone> {
-    let mut sink = Sink::open(&job.export.target, &job.foreign)?;
+    let mut sink = Sink::open(&destination.export.target, &destination.foreign)?;
     let mut spec = job.spec;
-    spec.output = Some(BuildOutput { kind: job.export.kind.into() });
+    spec.output = Some(BuildOutput { kind: destination.export.kind.into() });
     // What can't be sent twice is sent at once, and then all of it.
     let mut sent = job.contexts.values().any(|source| matches!(source, Source::Archive(_)));
     let done = loop {
@@ -62,7 +61,7 @@ impl Attempt<'_> {
     async fn run(
         self,
         sink: &mut Sink,
-        news: &mpsc::Sender<News>,
+        news: &ProgressSender,
         number: usize,
     ) -> anyhow::Result<Option<BuildDone>> {
         let (requests, stream) = mpsc::channel(BACKLOG);

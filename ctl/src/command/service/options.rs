@@ -17,6 +17,8 @@ use std::collections::BTreeMap;
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
+use shoal_deploy::credentials_to_send;
+use shoal_deploy::pin::{Pinned, Resolve, pin};
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{EndpointMode, NetworkAttachmentSpec, RegistryLogin, ServiceSpec};
 
@@ -28,8 +30,8 @@ use super::mode;
 use crate::client::Client;
 use crate::command::container::options::pairs;
 use crate::command::container::port::Published;
-use crate::host::credentials::SentAlong;
-use crate::pin::{Pinned, Resolve, pin};
+use crate::host::credentials;
+use crate::ui::output;
 
 /// The service.
 #[derive(Debug, Args)]
@@ -109,13 +111,14 @@ impl Options {
     pub(super) fn login(&self, spec: &ServiceSpec) -> Option<RegistryLogin> {
         let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
         let image = container.map(|container| &container.image).filter(|_| self.with_registry_auth);
-        image.and_then(|image| SentAlong::default().at(image))
+        image.and_then(|image| credentials_to_send(image, &credentials::for_image, &output::note))
     }
 
     /// Names the image by what its registry has under the name now.
     pub(super) async fn pin(&self, client: &Client, spec: &mut ServiceSpec) {
         if !self.no_resolve_image {
-            pin(client, vec![Pinned { spec, current: None }], Resolve::Always).await;
+            let services = vec![Pinned { spec, current: None }];
+            pin(client, services, Resolve::Always, &credentials::for_image, &output::note).await;
         }
     }
 

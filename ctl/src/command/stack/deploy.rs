@@ -1,29 +1,22 @@
 //! `ctl stack deploy`.
 
-use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use clap::Args;
-use shoal_compose::{PayloadFile, Stack};
+use clap::{Args, ValueEnum};
+use shoal_compose::Stack;
+use shoal_deploy::build::When;
+use shoal_deploy::{DeployOptions, awaited_services, deploy, pin, read_files};
 use shoal_proto::units::duration;
-use shoal_proto::v1::{
-    AwaitedService, DeployStackRequest, ListServicesRequest, RegistryLogin, RemoveServiceRequest,
-    RenamedService, ServiceSpec, StackSpec,
-};
-use tonic::{Code, Status};
+use shoal_proto::v1::{AwaitedService, RemoveServiceRequest, RenamedService};
 
-use super::beside;
-use super::build::{When, before_deploy};
-use super::files::Files;
+use super::build::before_deploy;
+use super::files::{Files, Loaded};
+use super::source::report;
 use super::variables::is_on;
-use super::written::project;
 use crate::client::Client;
-use crate::host::credentials::SentAlong;
-use crate::host::untrusted_path::{Foreign, read_all};
-use crate::pin::{Pinned, Resolve, pin};
 use crate::ui::confirm::confirm;
 use crate::ui::output;
 use crate::ui::rollout_progress::{Patience, awaited, follow};
@@ -94,16 +87,37 @@ pub(crate) struct Deploy {
     monitor: Duration,
 }
 
+/// When it is looked up what an image's name means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Resolve {
+    /// At each deploy: a new image behind the same tag is a new version of the service.
+    Always,
+    /// When the name has changed.
+    Changed,
+    /// Not at all: each node takes what it has or finds.
+    Never,
+}
+
+impl From<Resolve> for pin::Resolve {
+    fn from(value: Resolve) -> Self {
+        match value {
+            Resolve::Always => Self::Always,
+            Resolve::Changed => Self::Changed,
+            Resolve::Never => Self::Never,
+        }
+    }
+}
+
 impl Deploy {
     /// Reads the files, and those that they name. Warnings go to standard error.
-    pub(crate) fn load(&self) -> anyhow::Result<Stack> {
+    pub(crate) fn load(&self) -> anyhow::Result<Loaded> {
         if let Some(name) = self.name.as_ref().filter(|_| self.files.is_usual())
             && [".yml", ".yaml"].iter().any(|end| name.ends_with(end))
         {
             bail!("{name} can't be a stack's name; did you mean -f {name}?");
         }
         let mut loaded = self.files.stack(self.name.as_deref())?;
-        read_files(&mut loaded)?;
+        read_files(&loaded.source, &mut loaded.stack)?;
         Ok(loaded)
     }
 
@@ -142,64 +156,22 @@ enum Others {
     Asked,
 }
 
-/// Sets the data of the secrets and configs that are in files, and looks for what is to be mounted. All
-/// files that can't be used are told of at once.
-fn read_files(stack: &mut Stack) -> anyhow::Result<()> {
-    let foreign = &project(stack.first_file().as_ref());
-    let mut wrong = read_payloads(&stack.files, &mut stack.spec, foreign);
-    wrong.extend(beside::missing(stack));
-    if !wrong.is_empty() {
-        bail!("the compose file can't be used\n{}", wrong.join("\n"));
-    }
-    Ok(())
-}
-
-/// Returns what is wrong with them.
-fn read_payloads(files: &[PayloadFile], spec: &mut StackSpec, foreign: &Foreign) -> Vec<String> {
-    let mut wrong = Vec::new();
-    for file in files {
-        match (content(&file.path, file.limit, foreign), spec.payloads.get_mut(file.payload)) {
-            (Ok(data), Some(payload)) => payload.data = data,
-            (Ok(_), None) => {}
-            (Err(rule), _) => wrong.push(file.diagnostic(rule).to_string()),
-        }
-    }
-    wrong
-}
-
-/// All of a file, or why it is none that can be used.
-fn content(path: &str, limit: usize, foreign: &Foreign) -> Result<Vec<u8>, String> {
-    let failed = |error: std::io::Error| format!("can't read {path}: {error}");
-    let file = foreign.file(path).map_err(failed)?;
-    if file.metadata().map_err(failed)?.is_dir() {
-        return Err(format!("{path} is a folder; want a file"));
-    }
-    let data = read_all(file, limit as u64).map_err(failed)?;
-    let data = data.ok_or_else(|| format!("{path} is too large; {limit} bytes are the most"))?;
-    if data.is_empty() {
-        return Err(format!(
-            "{path} is empty, as no secret or config of a cluster can be; mount it as a file"
-        ));
-    }
-    Ok(data)
-}
-
 pub(super) async fn run(
     client: &mut Client,
     args: &Deploy,
-    mut stack: Stack,
+    Loaded { source, mut stack }: Loaded,
 ) -> anyhow::Result<ExitCode> {
     let others = args.others(&stack)?;
-    if let Some(code) = before_deploy(client, &mut stack, args.when_to_build()).await? {
+    if let Some(code) = before_deploy(client, &source, &mut stack, args.when_to_build()).await? {
         return Ok(code);
     }
-    beside::settle(client, &mut stack).await?;
-    pin_images(client, &mut stack.spec, args.resolve_image).await?;
-    let logins = if args.with_registry_auth { logins(&stack.spec) } else { BTreeMap::new() };
-    let prune = others == Others::Removed;
-    let request = DeployStackRequest { spec: Some(stack.spec.clone()), prune, logins };
-    let deployed = client.control.deploy_stack(request).await;
-    let deployed = deployed.map_err(|status| refused(&stack, status))?.into_inner();
+    let options = DeployOptions {
+        resolve: args.resolve_image.into(),
+        prune: others == Others::Removed,
+        send_credentials: args.with_registry_auth,
+    };
+    let deployed =
+        deploy(client, &source, &mut stack, options, &output::note).await.map_err(report)?;
     for warning in &deployed.warnings {
         output::note(format!("warning: {warning}"));
     }
@@ -221,58 +193,13 @@ pub(super) async fn run(
     if args.detach {
         return Ok(ExitCode::SUCCESS);
     }
-    let since = deployed.stack.and_then(|stack| stack.meta).and_then(|meta| meta.updated_at);
-    let deployed = deployed.services.iter().filter(|service| {
-        let name = service.spec.as_ref().map(|spec| &spec.name);
-        let is_other = |name| deployed.left.contains(name) || stack.spec.inactive.contains(name);
-        !service.removing && !name.is_some_and(is_other)
-    });
+    let since = deployed.stack.as_ref().and_then(|stack| stack.meta.as_ref()?.updated_at);
+    let deployed = awaited_services(&stack, &deployed);
     let timeout = (!args.timeout.is_zero()).then_some(args.timeout);
     let patience = Patience { timeout, monitor: args.monitor, quiet: args.quiet };
     // An update that is paused has not brought what the file says, whenever it was begun.
     let awaited = |service| AwaitedService { paused: false, ..awaited(service, since) };
     follow(client, deployed.map(awaited).collect(), patience).await
-}
-
-async fn pin_images(
-    client: &mut Client,
-    stack: &mut StackSpec,
-    resolve: Resolve,
-) -> anyhow::Result<()> {
-    let request = ListServicesRequest { stack: stack.name.clone() };
-    let services = match client.control.list_services(request).await {
-        // It is new.
-        Err(status) if status.code() == Code::NotFound => Vec::new(),
-        listed => listed?.into_inner().services,
-    };
-    let image = |spec: &ServiceSpec| Some(spec.task.as_ref()?.container.as_ref()?.image.clone());
-    let current = |spec: ServiceSpec| Some((spec.name.clone(), image(&spec)?));
-    let specs = services.into_iter().filter_map(|one| one.service?.spec);
-    let mut current: BTreeMap<String, String> = specs.filter_map(current).collect();
-    let specs = stack.services.iter_mut().filter_map(|service| service.spec.as_mut());
-    let pinned = specs.map(|spec| Pinned { current: current.remove(&spec.name), spec });
-    pin(client, pinned.collect(), resolve).await;
-    Ok(())
-}
-
-/// The user's logins at the registries of the services' images, by the services' full names.
-fn logins(spec: &StackSpec) -> BTreeMap<String, RegistryLogin> {
-    let mut known = SentAlong::default();
-    let services = spec.services.iter().filter_map(|service| service.spec.as_ref());
-    let login = |service: &ServiceSpec| {
-        let image = &service.task.as_ref()?.container.as_ref()?.image;
-        Some((service.name.clone(), known.at(image)?))
-    };
-    services.filter_map(login).collect()
-}
-
-/// Why the cluster does not take the stack, with its line where it is about one.
-fn refused(stack: &Stack, status: Status) -> anyhow::Error {
-    let place = status.metadata().get("shoal-place").and_then(|place| place.to_str().ok());
-    match place.and_then(|place| stack.diagnostic(place, status.message())) {
-        Some(shown) => anyhow::anyhow!("the cluster can't take the compose file\n{shown}"),
-        None => status.into(),
-    }
 }
 
 /// Removes services that the file does not have and that may have come from another, if somebody is there
@@ -301,29 +228,18 @@ async fn clear(client: &mut Client, left: &[String]) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::fs;
 
-    use shoal_compose::{LoadOptions, SourceFile};
     use shoal_proto::v1::StackSpec;
 
-    use super::read_files;
+    use super::{Loaded, read_files};
 
     /// What becomes of a config whose file is `path`.
     fn config(folder: &std::path::Path, path: &str) -> Result<StackSpec, String> {
         let service = "services: {web: {image: nginx, configs: [data]}}";
         let text = format!("{service}\nconfigs:\n  data: {{file: {path}}}\n");
-        let options = LoadOptions {
-            project_name: Some("shop"),
-            default_name: "",
-            working_dir: &folder.to_string_lossy(),
-            environment: &BTreeMap::new(),
-            profiles: &[],
-        };
-        let source = SourceFile::new("app.yml", text);
-        let none = |_: &str| Err(std::io::ErrorKind::NotFound.into());
-        let mut stack = shoal_compose::load_stack(vec![source], &options, &none).unwrap();
-        read_files(&mut stack).map_err(|error| error.to_string())?;
+        let Loaded { source, mut stack } = Loaded::from_text(folder, "app.yml", &text);
+        read_files(&source, &mut stack).map_err(|error| error.to_string())?;
         Ok(stack.spec)
     }
 

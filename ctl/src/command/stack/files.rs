@@ -6,13 +6,13 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
 
-use super::here::Here;
 use super::variables::{self, Variables};
-use super::written::project;
+use super::working_dir::Here;
+use super::writable_dirs::project;
 use crate::host::untrusted_path::{Foreign, read_text};
 use crate::ui::output;
 
@@ -56,6 +56,12 @@ impl Files {
     }
 }
 
+/// A parsed stack and the project that it was loaded from.
+pub(crate) struct Loaded {
+    pub(super) source: Opened,
+    pub(super) stack: Stack,
+}
+
 /// Files that were read, with their surroundings.
 pub(crate) struct Opened {
     pub(crate) sources: Vec<SourceFile>,
@@ -83,9 +89,14 @@ impl Opened {
         }
     }
 
+    /// Returns the symlink rules for the project's files.
+    pub(super) fn untrusted_dirs(&self) -> Foreign {
+        project(Path::new(self.sources.first().map_or("-", |file| &file.path)))
+    }
+
     /// Returns a reader for the files that the compose files refer to.
     pub(super) fn reader(&self) -> impl Fn(&str) -> io::Result<String> + use<> {
-        let foreign = project(Path::new(self.sources.first().map_or("-", |file| &file.path)));
+        let foreign = self.untrusted_dirs();
         move |path| asked_for(path, &foreign)
     }
 
@@ -113,15 +124,12 @@ impl Opened {
 
 impl Files {
     /// What the cluster is asked for by them. Warnings go to standard error.
-    pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Stack> {
+    pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Loaded> {
         let opened = self.open()?;
-        let options = opened.options(name);
-        let loaded = shoal_compose::load_stack(opened.sources.clone(), &options, &opened.reader());
-        let mut stack =
-            loaded.map_err(|errors| anyhow!("the compose file can't be used\n{errors}"))?;
+        let mut stack = shoal_deploy::load(&opened, name)?;
         opened.warn(&stack.warnings);
         stack.spec.source = opened.source()?;
-        Ok(stack)
+        Ok(Loaded { source: opened, stack })
     }
 
     pub(crate) fn open(&self) -> anyhow::Result<Opened> {
@@ -298,6 +306,22 @@ fn decoded(bytes: Vec<u8>) -> io::Result<String> {
 
 fn warn(warning: &Diagnostic) {
     format!("warning: {warning}").lines().for_each(output::note);
+}
+
+#[cfg(test)]
+impl Loaded {
+    /// Loads `text` as the compose file `name` of a project in `dir`.
+    pub(super) fn from_text(dir: &Path, name: &str, text: &str) -> Self {
+        let source = Opened {
+            sources: vec![SourceFile::new(name, text)],
+            folder: dir.display().to_string(),
+            default_name: "shop".to_owned(),
+            environment: Variables::new(),
+            profiles: Vec::new(),
+            told: Vec::new(),
+        };
+        Self { stack: shoal_deploy::load(&source, None).unwrap(), source }
+    }
 }
 
 #[cfg(test)]

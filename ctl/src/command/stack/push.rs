@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 use shoal_compose::{ServiceBuild, Stack};
+use shoal_deploy::build::chosen;
 use shoal_proto::spec::image_name::{DOCKER_HUB, split_registry};
 
-use super::build::chosen;
-use super::files::Files;
+use super::files::{Files, Loaded};
 use crate::client::Client;
 use crate::command::image::push::push;
 use crate::ui::output;
@@ -36,9 +36,9 @@ pub(crate) struct Push {
 }
 
 impl Push {
-    pub(super) fn load(&self) -> anyhow::Result<Stack> {
+    pub(super) fn load(&self) -> anyhow::Result<Loaded> {
         let loaded = self.files.stack(self.project_name.as_deref())?;
-        chosen(&loaded, &self.services, self.include_deps)?;
+        chosen(&loaded.stack, &self.services, self.include_deps)?;
         Ok(loaded)
     }
 

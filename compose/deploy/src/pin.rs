@@ -3,31 +3,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use clap::ValueEnum;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{PullPolicy, ResolveImageRequest, ResolveImageResponse, ServiceSpec};
+use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
 
-use crate::client::Client;
-use crate::host::credentials;
-use crate::ui::output;
+use crate::{CredentialLookup, Event, EventSink};
 
-/// When it is looked up what an image's name means.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Resolve {
-    /// At each deploy: a new image behind the same tag is a new version of the service.
+/// When to resolve an image's tag to a digest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resolve {
+    /// On every deploy.
     Always,
-    /// When the name has changed.
+    /// Only if the service's image name changed.
     Changed,
-    /// Not at all: each node takes what it has or finds.
+    /// Never. Each node resolves the tag itself.
     Never,
 }
 
 /// A service that is to be made or changed.
-pub(crate) struct Pinned<'a> {
-    pub(crate) spec: &'a mut ServiceSpec,
+pub struct Pinned<'a> {
+    /// The spec whose image is pinned.
+    pub spec: &'a mut ServiceSpec,
     /// The image that it has so far. What its name was found to mean stays when nobody can say more.
-    pub(crate) current: Option<String>,
+    pub current: Option<String>,
 }
 
 impl Pinned<'_> {
@@ -53,16 +52,13 @@ impl Pinned<'_> {
         self.image().filter(|_| asks && !is_local)
     }
 
-    fn settle(self, found: &BTreeMap<String, ResolveImageResponse>) {
+    fn settle(self, found: &BTreeMap<String, ResolveImageResponse>, events: EventSink<'_>) {
         let Some(name) = self.image() else { return };
         let image = match found.get(&name) {
             // Another node may have been told of a newer one since.
             Some(found) if found.remembered && self.kept().is_some() => {
                 if self.kept().is_some_and(|kept| !kept.ends_with(&found.digest)) {
-                    let service = &self.spec.name;
-                    output::note(format!(
-                        "warning: no registry says what {name} is; {service} keeps the one that it has"
-                    ));
+                    events(Event::DigestKept { service: self.spec.name.clone(), image: name });
                 }
                 self.kept().cloned()
             }
@@ -77,32 +73,41 @@ impl Pinned<'_> {
 }
 
 /// Puts digests behind the names of the services' images, as far as somebody knows them.
-pub(crate) async fn pin(client: &Client, services: Vec<Pinned<'_>>, resolve: Resolve) {
+pub async fn pin(
+    client: &Client,
+    services: Vec<Pinned<'_>>,
+    resolve: Resolve,
+    credentials: CredentialLookup<'_>,
+    events: EventSink<'_>,
+) {
     let names = services.iter().filter_map(|service| service.asks(resolve)).collect();
-    let found = ask(client, names).await;
-    services.into_iter().for_each(|service| service.settle(&found));
+    let found = ask(client, names, credentials, events).await;
+    services.into_iter().for_each(|service| service.settle(&found, events));
 }
 
 /// All at once. Names that nobody can tell about are left out, and said why.
-async fn ask(client: &Client, names: BTreeSet<String>) -> BTreeMap<String, ResolveImageResponse> {
+async fn ask(
+    client: &Client,
+    names: BTreeSet<String>,
+    credentials: CredentialLookup<'_>,
+    events: EventSink<'_>,
+) -> BTreeMap<String, ResolveImageResponse> {
     let mut asked = JoinSet::new();
     for name in names {
         let mut images = client.images.clone();
-        let login = credentials::for_image(&name);
+        let login = credentials(&name);
         asked.spawn(async move {
             let request = ResolveImageRequest { reference: name.clone(), login };
             (name, images.resolve_image(request).await)
         });
     }
     let mut found = BTreeMap::new();
-    while let Some(answer) = asked.join_next().await {
+    for (image, answer) in asked.join_all().await {
         match answer {
-            Ok((name, Ok(answer))) => drop(found.insert(name, answer.into_inner())),
-            Ok((name, Err(status))) => output::note(format!(
-                "warning: {}; each node looks for {name} itself, and they may find different versions",
-                status.message()
-            )),
-            Err(error) => output::note(format!("warning: a registry could not be asked: {error}")),
+            Ok(answer) => drop(found.insert(image, answer.into_inner())),
+            Err(status) => {
+                events(Event::ImageUnresolved { image, reason: status.message().to_owned() })
+            }
         }
     }
     found
@@ -128,7 +133,7 @@ mod tests {
             };
             ("web:1".to_owned(), answer)
         });
-        service.settle(&answers.into_iter().collect());
+        service.settle(&answers.into_iter().collect(), &drop);
         (asks, spec.task.unwrap().container.unwrap().image)
     }
 

@@ -2,39 +2,32 @@
 //! they are mounted as they are, as with Compose. In a cluster what is small and only read goes along to
 //! every node; all else keeps its service on the node that has it.
 
-mod tree;
-
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
 
-use anyhow::bail;
 use prost::Message;
-use shoal_compose::{ProjectPath, Stack};
+use sha2::{Digest, Sha256};
+use shoal_compose::{Diagnostic, Errors, ProjectPath, Stack};
 use shoal_proto::spec::host_path::names_file;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    Dependency, DependencyCondition, GetInfoRequest, ListNodesRequest, ListServicesRequest, Mount,
-    MountType, NodeState, PayloadKind, PayloadReference, PayloadSpec, ServiceSpec, StackPayload,
-    StackSpec, TaskSpec,
+    Dependency, DependencyCondition, FileTree, GetInfoRequest, ListNodesRequest,
+    ListServicesRequest, Mount, MountType, NodeState, PayloadKind, PayloadReference, PayloadSpec,
+    ServiceSpec, StackPayload, StackSpec, TaskSpec,
 };
+use shoal_rpc::client::Client;
 
-use super::written::Written;
-use crate::client::Client;
-use crate::host::untrusted_path::{How, is_in_volume};
-use crate::ui::output;
-use tree::Obstacle;
+use crate::{DeployError, Event, EventSink, ProjectSource, TreeError};
 
 /// Bytes of all that is carried for a stack; requests have a bound.
 const MOST_OF_ALL: usize = 15 << 20;
 const HERE: &str = "node.id==";
 
-/// What is missing where a folder can't be made for it, in words.
-pub(super) fn missing(stack: &Stack) -> Vec<String> {
+/// Reports the mount sources that do not exist and cannot be created as directories.
+pub(crate) fn missing(source: &impl ProjectSource, stack: &Stack) -> Vec<Diagnostic> {
     let wrong = stack.paths.iter().filter_map(|path| {
         let is_missing =
-            fs::metadata(&path.path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+            source.is_dir(&path.path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
         let mount = mount_of(&stack.spec, path)?;
         let may_be_made =
             mount.create_host_path && !names_file(&path.path) && !names_file(&path.target);
@@ -42,8 +35,7 @@ pub(super) fn missing(stack: &Stack) -> Vec<String> {
             true => "is not there, and no folder is made in a file's place",
             false => "is not there",
         };
-        (is_missing && !may_be_made)
-            .then(|| path.diagnostic(format!("{} {rule}", path.path)).to_string())
+        (is_missing && !may_be_made).then(|| path.diagnostic(format!("{} {rule}", path.path)))
     });
     wrong.collect()
 }
@@ -68,74 +60,69 @@ struct Home {
 }
 
 /// Finds a way for each of them.
-pub(super) async fn settle(client: &mut Client, stack: &mut Stack) -> anyhow::Result<()> {
+pub(crate) async fn settle(
+    client: &mut Client,
+    source: &impl ProjectSource,
+    stack: &mut Stack,
+    events: EventSink<'_>,
+) -> Result<(), DeployError> {
     if stack.paths.is_empty() {
         return Ok(());
     }
     let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
-    let own = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    let is_here = !info.boot_id.is_empty() && own.trim() == info.boot_id;
+    let is_here = !info.boot_id.is_empty() && source.boot_id() == Some(info.boot_id);
     let home = is_here.then_some(Home { id: info.node_id, name: info.node_name });
     let is_alone = info.nodes == 1;
-    let (mut wrong, mut size) = (Vec::new(), 0);
-    let mut staying: BTreeMap<usize, Vec<String>> = BTreeMap::new();
-    let written = Written::of(stack);
+    let (mut wrong, mut size) = (Errors::default(), 0);
+    let mut staying: BTreeMap<usize, Vec<(String, TreeError)>> = BTreeMap::new();
     for path in &stack.paths {
         let Some(mount) = mount_of(&stack.spec, path) else { continue };
-        let why = match &home {
-            Some(_) if is_alone => {
-                let mount = mount.clone();
-                if !written.has(&path.path) {
-                    tell_content(&mut stack.spec, path, &mount);
-                }
-                None
+        if home.is_some() && is_alone {
+            if runs_to_completion(&stack.spec, path)
+                && !source.is_untrusted(stack, &path.path)
+                && let Ok((payload, _)) = packed(source, stack, &path.path, mount, None)
+            {
+                tell_content(&mut stack.spec, path, payload.key);
             }
-            _ => match packed(Path::new(&path.path), mount, &written) {
-                Ok((payload, reference)) => {
-                    if reference.writable {
-                        output::note(format!(
-                            "each task has a copy of {}: what it writes there ends with it; use :ro, a folder or a volume",
-                            path.path
-                        ));
-                    }
-                    size += payload.data.len();
-                    carry(&mut stack.spec, path, payload, reference);
-                    continue;
+            staying.entry(path.service).or_default();
+            continue;
+        }
+        match packed(source, stack, &path.path, mount, source.writing_service(stack, &path.path)) {
+            Ok((payload, reference)) => {
+                if reference.writable {
+                    events(Event::WritableCopy { path: path.path.clone() });
                 }
-                Err(why) => Some(why),
-            },
-        };
-        match (&home, why) {
-            (Some(_), why) => {
-                let said = why.map(|why| format!("{} {why}", path.path));
-                staying.entry(path.service).or_default().extend(said);
+                size += payload.data.len();
+                carry(&mut stack.spec, path, payload, reference);
             }
-            (None, why) => {
-                let why = why.unwrap_or_default();
+            Err(why) if home.is_some() => {
+                staying.entry(path.service).or_default().push((path.path.clone(), why))
+            }
+            Err(why) => {
                 let rule = "and this host is not the node that was asked, which could keep it; use a volume";
-                wrong.push(path.diagnostic(format!("{} {why}, {rule}", path.path)).to_string());
+                wrong.push(path.diagnostic(format!("{} {why}, {rule}", path.path)));
             }
         }
     }
-    if !wrong.is_empty() {
-        bail!("the compose file can't be used\n{}", wrong.join("\n"));
+    if !wrong.as_slice().is_empty() {
+        return Err(DeployError::InvalidProject { errors: wrong });
     }
     if size > MOST_OF_ALL {
-        let (size, most) = (size >> 20, MOST_OF_ALL >> 20);
-        bail!(
-            "what the services mount of the project has {size} MiB together; {most} are the most"
-        );
+        return Err(DeployError::MountsTooLarge { size: size >> 20, most: MOST_OF_ALL >> 20 });
     }
     let Some(home) = home else { return Ok(()) };
-    check_moves(client, stack, &staying, &home).await?;
+    check_moves(client, stack, &staying, &home, events).await?;
     for (service, why) in staying {
         let Some(spec) = stack.spec.services.get_mut(service).and_then(|one| one.spec.as_mut())
         else {
             continue;
         };
         if !why.is_empty() {
-            let (name, node) = (&spec.name, &home.name);
-            output::note(format!("{name} stays on node {node}: {}", why.join("; ")));
+            events(Event::PinnedToNode {
+                service: spec.name.clone(),
+                node: home.name.clone(),
+                paths: why,
+            });
         }
         let placement = spec.task.get_or_insert_default().placement.get_or_insert_default();
         placement.constraints.push(format!("{HERE}{}", home.id));
@@ -143,33 +130,33 @@ pub(super) async fn settle(client: &mut Client, stack: &mut Stack) -> anyhow::Re
     Ok(())
 }
 
-/// What is carried, and how the service is given it; or why it stays, in words that follow the path.
+/// Tells what is in a tree. Times are none of it: a checkout of the same files is the same.
+pub fn tree_digest(tree: &FileTree) -> String {
+    let mut tree = tree.clone();
+    tree.entries.iter_mut().for_each(|entry| entry.modified_at = None);
+    let digest = Sha256::digest(tree.encode_to_vec());
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Packs a mounted path into a payload, and returns it with the reference that replaces the mount. `writer` is a service
+/// with an overlapping writable mount.
 fn packed(
-    path: &Path,
+    source: &impl ProjectSource,
+    stack: &Stack,
+    path: &str,
     mount: &Mount,
-    written: &Written,
-) -> Result<(StackPayload, PayloadReference), String> {
-    let found = fs::metadata(path).map_err(|_| "is made there".to_owned())?;
-    if found.is_dir() && !mount.read_only {
-        return Err("may be written to (with :ro it would go to all nodes)".to_owned());
+    writer: Option<String>,
+) -> Result<(StackPayload, PayloadReference), TreeError> {
+    let is_dir = source.is_dir(path).map_err(|_| TreeError::Missing)?;
+    if is_dir && !mount.read_only {
+        return Err(TreeError::Writable);
     }
     // A copy would lack what is written to it, to a folder around it or to one in it.
-    if let Some(name) = written.by(path) {
-        return Err(format!("may be written to by {name}"));
+    if let Some(name) = writer {
+        return Err(TreeError::WrittenByService { name });
     }
-    let source = written.foreign().find(path, How::Follow);
-    let source = source.map_err(|error| format!("can't be carried: {error}"))?;
-    if is_in_volume(&source.real) {
-        return Err("may be written to by whoever mounts its volume".to_owned());
-    }
-    let tree = tree::read(&source).map_err(|obstacle| match obstacle {
-        Obstacle::TooLarge => {
-            format!("is too large to be carried: {} KiB are the most", tree::MOST >> 10)
-        }
-        Obstacle::Special(special) => format!("can't be carried: {special} is no file"),
-        Obstacle::Unreadable(why) => format!("can't be carried: {why}"),
-    })?;
-    let mut spec = PayloadSpec { name: tree::digest(&tree), ..PayloadSpec::default() };
+    let tree = source.read_tree(stack, path)?;
+    let mut spec = PayloadSpec { name: tree_digest(&tree), ..PayloadSpec::default() };
     spec.set_kind(PayloadKind::Files);
     let key = spec.name.clone();
     let mut reference = PayloadReference {
@@ -184,30 +171,28 @@ fn packed(
     Ok((StackPayload { key, spec: Some(spec), external: false, data }, reference))
 }
 
-/// Files that are mounted themselves are no part of the spec. Work that has ended would count as done though they
-/// have changed, such as a migration with one more step: so its spec tells their digest.
-fn tell_content(spec: &mut StackSpec, path: &ProjectPath, mount: &Mount) {
+/// Returns whether the service that mounts `path` is a job, or another service waits for it to complete.
+fn runs_to_completion(spec: &StackSpec, path: &ProjectPath) -> bool {
     let services = || spec.services.iter().filter_map(|service| service.spec.as_ref());
     let Some(own) = spec.services.get(path.service).and_then(|service| service.spec.as_ref())
     else {
-        return;
+        return false;
     };
     let is_end = |one: &Dependency| {
         one.service == own.name && one.condition() == DependencyCondition::Completed
     };
     let mode = own.mode.as_ref().and_then(|mode| mode.mode.as_ref());
-    let is_work = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)))
-        || services().flat_map(|service| &service.depends_on).any(is_end);
-    if !is_work {
-        return;
-    }
-    let Ok((payload, _)) = packed(Path::new(&path.path), mount, &Written::default()) else {
-        return;
-    };
+    matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)))
+        || services().flat_map(|service| &service.depends_on).any(is_end)
+}
+
+/// Files that are mounted themselves are no part of the spec. Work that has ended would count as done though they
+/// have changed, such as a migration with one more step: so its spec tells their digest.
+fn tell_content(spec: &mut StackSpec, path: &ProjectPath, digest: String) {
     let service = spec.services.get_mut(path.service).and_then(|service| service.spec.as_mut());
     let Some(service) = service else { return };
     let container = service.task.get_or_insert_default().container.get_or_insert_default();
-    container.annotations.insert(format!("shoal.mounted:{}", mount.target), payload.key);
+    container.annotations.insert(format!("shoal.mounted:{}", path.target), digest);
 }
 
 /// Puts what is carried in the place of the mount.
@@ -232,9 +217,10 @@ fn carry(
 async fn check_moves(
     client: &mut Client,
     stack: &Stack,
-    staying: &BTreeMap<usize, Vec<String>>,
+    staying: &BTreeMap<usize, Vec<(String, TreeError)>>,
     home: &Home,
-) -> anyhow::Result<()> {
+    events: EventSink<'_>,
+) -> Result<(), DeployError> {
     let request = ListServicesRequest::default();
     let services = client.control.list_services(request).await?.into_inner().services;
     let there: BTreeMap<String, ServiceSpec> = services
@@ -258,15 +244,12 @@ async fn check_moves(
         });
         let Some((node, mount)) = node.zip(written.next()) else { continue };
         let is_ready = node.status.as_ref().is_some_and(|one| one.state() == NodeState::Ready);
-        let name = node.spec.clone().unwrap_or_default().name;
-        let (service, source) = (&old.name, &mount.source);
+        let node = node.spec.clone().unwrap_or_default().name;
+        let (service, path) = (old.name.clone(), mount.source.clone());
         if is_ready {
-            bail!(
-                "{service} has written to {source} on node {name}, and would find another folder here: \
-                 deploy it there, or remove the service first"
-            );
+            return Err(DeployError::DataOnOtherNode { service, path, node });
         }
-        output::note(format!("warning: what {service} has written to {source} is on node {name}"));
+        events(Event::DataLeftBehind { service, path, node });
     }
     Ok(())
 }

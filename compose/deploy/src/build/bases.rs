@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::env::consts::ARCH;
 
 use shoal_dockerfile::{Dockerfile, Kind, Origin, PlanOptions};
-use shoal_proto::spec::image_name;
+use shoal_proto::spec::{image_name, platform};
+use shoal_proto::v1::Platform;
 
-use crate::cli::platform::platform;
-use crate::command::build::run::Job;
+use super::Job;
 
 /// Lets jobs wait for those that make what their Dockerfiles name.
-pub(super) fn find(jobs: &mut [Job]) {
+pub(super) fn find<C>(jobs: &mut [Job<C>]) {
     let makers: BTreeMap<String, usize> = jobs
         .iter()
         .enumerate()
@@ -29,7 +29,7 @@ pub(super) fn find(jobs: &mut [Job]) {
 }
 
 /// Whether one waits for another, perhaps by way of others.
-fn needs(jobs: &[Job], one: usize, other: usize) -> bool {
+fn needs<C>(jobs: &[Job<C>], one: usize, other: usize) -> bool {
     let (mut seen, mut next) = (BTreeSet::new(), vec![one]);
     while let Some(job) = next.pop() {
         next.extend(jobs[job].needs.values().copied().filter(|need| seen.insert(*need)));
@@ -38,11 +38,14 @@ fn needs(jobs: &[Job], one: usize, other: usize) -> bool {
 }
 
 /// Images that the Dockerfile needs for its target. What is wrong with it is for the agent to say.
-fn named(job: &Job) -> BTreeSet<String> {
+fn named<C>(job: &Job<C>) -> BTreeSet<String> {
     let spec = &job.spec;
     let Some(text) = &spec.dockerfile else { return BTreeSet::new() };
     let Ok(file) = Dockerfile::parse(&spec.dockerfile_name, text) else { return BTreeSet::new() };
-    let own = platform(&format!("linux/{ARCH}")).unwrap_or_default();
+    let own = format!("linux/{ARCH}")
+        .parse::<platform::Platform>()
+        .map(Platform::from)
+        .unwrap_or_default();
     let options = PlanOptions {
         target: Some(spec.target.clone()).filter(|target| !target.is_empty()),
         arguments: spec.args.clone().into_iter().collect(),
@@ -71,16 +74,15 @@ mod tests {
     use shoal_proto::v1::BuildSpec;
 
     use super::*;
-    use crate::command::build::context::Contexts;
 
-    fn job(tag: &str, dockerfile: &str) -> Job {
+    fn job(tag: &str, dockerfile: &str) -> Job<()> {
         let spec = BuildSpec {
             dockerfile: Some(dockerfile.to_owned()),
             tags: vec![image_name::tagged(tag)],
             args: [("BASE".to_owned(), "app".to_owned())].into(),
             ..BuildSpec::default()
         };
-        Job::new(tag.to_owned(), spec, Contexts::new())
+        Job::new(tag.to_owned(), spec, BTreeMap::new())
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use shoal_compose::Stack;
 use shoal_files::shared_dirs::{is_hosts_own, is_within};
 
-use super::here::Here;
+use super::working_dir::Here;
 use crate::host::untrusted_path::{Foreign, How};
 
 /// Those folders.

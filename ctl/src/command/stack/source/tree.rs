@@ -6,9 +6,8 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use prost::Message;
 use rustix::fs::{Dir, FileType, Stat, fstat};
-use sha2::{Digest, Sha256};
+use shoal_deploy::{MAX_TREE_SIZE, TreeError};
 use shoal_files::{Folder, kind, regular_at};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::file_entry::Content;
@@ -16,26 +15,15 @@ use shoal_proto::v1::{FileEntry, FileTree};
 
 use crate::host::untrusted_path::Found;
 
-/// Bytes of a tree at the most, as the managers have it; a little is left for what they add.
-pub(super) const MOST: usize = 1000 * 1024;
 /// What is told of a file beside its path, at the most.
 const HEAD: usize = 48;
-
-/// Why something can't be carried.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
-    TooLarge,
-    /// A socket, a pipe or a device, by its path.
-    Special(String),
-    Unreadable(String),
-}
 
 /// A file or a folder; links below it are kept.
 ///
 /// A container may have the folder as well: what it puts in the place of a file or folder meanwhile leads nowhere else, and
 /// no device is opened.
-pub(super) fn read(found: &Found) -> Result<FileTree, Obstacle> {
-    let mut reader = Reader { entries: Vec::new(), left: MOST };
+pub(super) fn read(found: &Found) -> Result<FileTree, TreeError> {
+    let mut reader = Reader { entries: Vec::new(), left: MAX_TREE_SIZE };
     let failed = |error: io::Error| unreadable(&found.real, &error);
     let itself = found.itself().map_err(failed)?;
     match Folder::at(&itself) {
@@ -48,16 +36,8 @@ pub(super) fn read(found: &Found) -> Result<FileTree, Obstacle> {
     Ok(FileTree { entries: reader.entries })
 }
 
-/// Tells what is in a tree. Times are none of it: a checkout of the same files is the same.
-pub(super) fn digest(tree: &FileTree) -> String {
-    let mut tree = tree.clone();
-    tree.entries.iter_mut().for_each(|entry| entry.modified_at = None);
-    let digest = Sha256::digest(tree.encode_to_vec());
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unreadable(path: &Path, error: &io::Error) -> Obstacle {
-    Obstacle::Unreadable(format!("can't read {}: {error}", path.display()))
+fn unreadable(path: &Path, error: &io::Error) -> TreeError {
+    TreeError::Unreadable { why: format!("can't read {}: {error}", path.display()) }
 }
 
 struct Reader {
@@ -68,7 +48,7 @@ struct Reader {
 
 impl Reader {
     /// A folder with what is in it. `name`: its path in the tree.
-    fn add_folder(&mut self, folder: &Folder, path: &Path, name: &Path) -> Result<(), Obstacle> {
+    fn add_folder(&mut self, folder: &Folder, path: &Path, name: &Path) -> Result<(), TreeError> {
         let failed = |error: io::Error| unreadable(path, &error);
         self.push(&folder.stat().map_err(failed)?, name, None)?;
         let mut names = Vec::new();
@@ -90,7 +70,7 @@ impl Reader {
         own: &OsStr,
         path: &Path,
         name: &Path,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), TreeError> {
         let failed = |error: io::Error| unreadable(path, &error);
         let found = folder.look(own).map_err(failed)?;
         match kind(&found) {
@@ -113,13 +93,13 @@ impl Reader {
         opened: io::Result<Option<File>>,
         path: &Path,
         name: &Path,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), TreeError> {
         let failed = |error: io::Error| unreadable(path, &error);
-        let special = || Obstacle::Special(path.display().to_string());
+        let special = || TreeError::Special { special: path.display().to_string() };
         let file = opened.map_err(failed)?.ok_or_else(special)?;
         let found = fstat(&file).map_err(|error| failed(error.into()))?;
         if u64::try_from(found.st_size).unwrap_or(0) > self.left as u64 {
-            return Err(Obstacle::TooLarge);
+            return Err(TreeError::TooLarge);
         }
         let mut data = Vec::new();
         // It may grow meanwhile.
@@ -133,13 +113,13 @@ impl Reader {
         found: &Stat,
         name: &Path,
         content: Option<Content>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), TreeError> {
         let size = match &content {
             Some(Content::Data(bytes) | Content::Link(bytes)) => bytes.len(),
             None => 0,
         };
         let name_size = name.as_os_str().len();
-        self.left = self.left.checked_sub(size + name_size + HEAD).ok_or(Obstacle::TooLarge)?;
+        self.left = self.left.checked_sub(size + name_size + HEAD).ok_or(TreeError::TooLarge)?;
         let (seconds, nanos) = (found.st_mtime as i64, found.st_mtime_nsec as i32);
         self.entries.push(FileEntry {
             path: name.as_os_str().as_bytes().to_vec(),
@@ -159,10 +139,12 @@ mod tests {
     use std::os::unix::fs::symlink;
     use std::time::{Duration, UNIX_EPOCH};
 
+    use shoal_deploy::tree_digest;
+
     use super::*;
     use crate::host::untrusted_path::{Foreign, How};
 
-    fn read(path: &Path) -> Result<FileTree, Obstacle> {
+    fn read(path: &Path) -> Result<FileTree, TreeError> {
         super::read(&Foreign::default().find(path, How::Follow).unwrap())
     }
 
@@ -179,21 +161,21 @@ mod tests {
         assert_eq!(tree.entries[1].content, Some(Content::Link(b"/etc/passwd".to_vec())));
         let file = File::options().write(true).open(path("b/one")).unwrap();
         file.set_modified(UNIX_EPOCH + Duration::from_secs(1)).unwrap();
-        assert_eq!(digest(&read(folder.path()).unwrap()), digest(&tree), "a new time");
+        assert_eq!(tree_digest(&read(folder.path()).unwrap()), tree_digest(&tree), "a new time");
         fs::write(path("b/one"), "2").unwrap();
-        assert_ne!(digest(&read(folder.path()).unwrap()), digest(&tree), "new data");
+        assert_ne!(tree_digest(&read(folder.path()).unwrap()), tree_digest(&tree), "new data");
     }
 
     #[test]
     fn what_is_too_much_or_no_file_is_not_carried() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
-        fs::write(path("most"), vec![0; MOST - HEAD]).unwrap();
+        fs::write(path("most"), vec![0; MAX_TREE_SIZE - HEAD]).unwrap();
         assert!(read(&path("most")).is_ok());
-        assert_eq!(read(folder.path()), Err(Obstacle::TooLarge));
+        assert_eq!(read(folder.path()), Err(TreeError::TooLarge));
         fs::remove_file(path("most")).unwrap();
         let _listener = std::os::unix::net::UnixListener::bind(path("socket")).unwrap();
-        assert!(matches!(read(folder.path()), Err(Obstacle::Special(_))));
+        assert!(matches!(read(folder.path()), Err(TreeError::Special { .. })));
     }
 
     #[test]

@@ -1,0 +1,158 @@
+//! Selects the images that a project builds, and makes its services use the results.
+
+mod bases;
+mod job;
+mod schedule;
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+
+use shoal_compose::{ServiceBuild, Stack};
+use shoal_proto::spec::image_name;
+use shoal_proto::v1::{
+    BuildDone, ListNodesRequest, Platform, PullPolicy, ResolveImageRequest, ServiceSpec, TaskSpec,
+};
+use shoal_rpc::client::Client;
+
+use crate::{DeployError, ProjectSource};
+pub use job::{BuildContext, Job, jobs};
+pub use schedule::{BuildError, ProgressSender, run};
+
+/// Which images a deploy builds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum When {
+    /// Those in which something has changed, as far as their `pull_policy` lets it.
+    Changed,
+    /// Every image, regardless of `pull_policy`.
+    Always,
+    /// No image.
+    Never,
+}
+
+/// Returns the build jobs that a deploy needs, limited to the platforms of the cluster's nodes.
+///
+/// # Errors
+/// Fails if a build's inputs cannot be opened or the nodes cannot be listed.
+pub async fn plan<S: ProjectSource>(
+    client: &mut Client,
+    source: &S,
+    stack: &Stack,
+    when: When,
+) -> Result<Vec<Job<S::Context>>, DeployError> {
+    if when == When::Never {
+        return Ok(Vec::new());
+    }
+    let mut builds = Vec::new();
+    for build in &stack.builds {
+        if when == When::Always || !build.only_missing || !is_there(client, source, build).await {
+            builds.push(build);
+        }
+    }
+    let mut jobs = jobs(source, stack, &builds)?;
+    if jobs.iter().any(|job| job.spec.platforms.len() > 1) {
+        let nodes =
+            client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+        let used = nodes.into_iter().filter_map(|node| node.description?.platform);
+        let used: Vec<Platform> = used.collect();
+        jobs.iter_mut().for_each(|job| only_for(&mut job.spec.platforms, &used));
+    }
+    Ok(jobs)
+}
+
+/// Returns the builds of `services` and of the services whose images they use. An empty list selects every build.
+/// `with_dependencies` also follows `depends_on`.
+///
+/// # Errors
+/// Returns [`DeployError::UnknownService`] if the project does not define one of `services`.
+pub fn chosen<'a>(
+    stack: &'a Stack,
+    services: &[String],
+    with_dependencies: bool,
+) -> Result<Vec<&'a ServiceBuild>, DeployError> {
+    let known = |name: &str| stack.spec.services.iter().find(|service| service.name == name);
+    if let Some(name) = services.iter().find(|name| known(name).is_none()) {
+        return Err(DeployError::UnknownService { name: name.clone() });
+    }
+    let mut wanted: BTreeSet<&str> = services.iter().map(String::as_str).collect();
+    if services.is_empty() {
+        wanted.extend(stack.builds.iter().map(|build| build.name.as_str()));
+    }
+    let mut next: Vec<&str> = wanted.iter().copied().collect();
+    while let Some(name) = next.pop() {
+        let build = stack.builds.iter().find(|build| build.name == name);
+        let mut others = build.map(ServiceBuild::bases).unwrap_or_default();
+        if with_dependencies {
+            let spec = known(name).and_then(|service| service.spec.as_ref());
+            let waits = spec.into_iter().flat_map(|spec| &spec.depends_on);
+            let full: BTreeSet<&str> = waits.map(|other| other.service.as_str()).collect();
+            let own = |spec: &Option<ServiceSpec>| {
+                spec.as_ref().is_some_and(|spec| full.contains(spec.name.as_str()))
+            };
+            let services = stack.spec.services.iter().filter(|service| own(&service.spec));
+            others.extend(services.map(|service| service.name.as_str()));
+        }
+        next.extend(others.into_iter().filter(|other| wanted.insert(other)));
+    }
+    Ok(stack.builds.iter().filter(|build| wanted.contains(build.name.as_str())).collect())
+}
+
+fn task_of(spec: &mut Option<ServiceSpec>) -> Option<&mut TaskSpec> {
+    spec.as_mut()?.task.as_mut()
+}
+
+/// What a service of the file runs.
+fn image_of(stack: &Stack, service: &str) -> Option<String> {
+    let service = stack.spec.services.iter().find(|one| one.name == service)?;
+    Some(service.spec.as_ref()?.task.as_ref()?.container.as_ref()?.image.clone())
+}
+
+/// Returns the maximum number of concurrent builds, from `COMPOSE_PARALLEL_LIMIT`.
+///
+/// # Errors
+/// Fails if the variable is not an integer.
+pub fn max_parallel(stack: &Stack) -> Result<NonZeroUsize, DeployError> {
+    const NAME: &str = "COMPOSE_PARALLEL_LIMIT";
+    let value = stack.variable(NAME).unwrap_or_default().trim();
+    let most = match value {
+        "" => 0,
+        value => {
+            value.parse::<i64>().map_err(|_| DeployError::InvalidParallelLimit(value.to_owned()))?
+        }
+    };
+    // Compose has -1 for all.
+    Ok(usize::try_from(most).ok().and_then(NonZeroUsize::new).unwrap_or(NonZeroUsize::MAX))
+}
+
+/// Whether the image is on this node or at its registry.
+async fn is_there(client: &mut Client, source: &impl ProjectSource, build: &ServiceBuild) -> bool {
+    let Some(name) = build.spec.tags.first() else { return false };
+    let request = ResolveImageRequest { reference: name.clone(), login: source.credentials(name) };
+    client.images.resolve_image(request).await.is_ok()
+}
+
+/// A list is of all that somebody may have. An image that no node runs is not worth the time.
+fn only_for(platforms: &mut Vec<Platform>, used: &[Platform]) {
+    let is_used = |wanted: &Platform| used.iter().any(|own| own.runs(wanted));
+    if platforms.len() > 1 && platforms.iter().any(is_used) {
+        platforms.retain(is_used);
+    }
+}
+
+/// All that run an image that was built have it by its digest, also those that only name it.
+pub fn pin(stack: &mut Stack, tags: &[String], made: &[BuildDone]) {
+    for service in &mut stack.spec.services {
+        let Some(task) = task_of(&mut service.spec) else { continue };
+        let Some(container) = &mut task.container else { continue };
+        let name = image_name::tagged(&container.image);
+        let built = tags.iter().zip(made).find(|(tag, _)| **tag == name);
+        if let Some((_, done)) = built.filter(|(_, done)| !done.digest.is_empty()) {
+            container.image = format!("{name}@{}", done.digest);
+            // Nodes that lack it have it from the others: no registry need know of it.
+            task.set_pull(PullPolicy::Missing);
+            task.pull_after = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,99 @@
+//! Converts the `build` sections of services to build jobs.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+
+use shoal_compose::{Errors, ServiceBuild, Stack};
+use shoal_proto::v1::BuildSpec;
+
+use super::{bases, image_of};
+use crate::{DeployError, ProjectSource};
+
+/// A build context as a [`ProjectSource`] represents it.
+pub trait BuildContext: Clone {
+    /// Returns a context that consists of an image's files.
+    fn image(reference: String) -> Self;
+}
+
+/// An image to be built.
+#[derive(Debug, Clone)]
+pub struct Job<C> {
+    /// What its steps are told apart by, where there are several; else empty.
+    pub name: String,
+    /// All but the contexts, and where the result goes.
+    pub spec: BuildSpec,
+    /// The contexts by name. The main context's name is empty.
+    pub contexts: BTreeMap<String, C>,
+    /// Contexts that are images which other jobs make: by name, the number of the job.
+    pub needs: BTreeMap<String, usize>,
+}
+
+impl<C> Job<C> {
+    /// Creates a job that depends on no other job.
+    pub fn new(name: String, spec: BuildSpec, contexts: BTreeMap<String, C>) -> Self {
+        Self { name, spec, contexts, needs: BTreeMap::new() }
+    }
+}
+
+/// Returns one job for each distinct build in `builds`, with the dependencies between the jobs.
+///
+/// # Errors
+/// Returns [`DeployError::InvalidBuild`] with a diagnostic for each build whose inputs cannot be opened.
+pub fn jobs<S: ProjectSource>(
+    source: &S,
+    stack: &Stack,
+    builds: &[&ServiceBuild],
+) -> Result<Vec<Job<S::Context>>, DeployError> {
+    let mut different: Vec<&ServiceBuild> = Vec::new();
+    for &build in builds {
+        if !different.iter().any(|other| is_same(other, build)) {
+            different.push(build);
+        }
+    }
+    let (mut jobs, mut errors) = (Vec::new(), Errors::default());
+    for (build, opened) in different.iter().zip(source.open_builds(stack, &different)) {
+        match opened {
+            Ok(job) => jobs.push(job),
+            Err(error) => errors.push(build.diagnostic(with_causes(&*error))),
+        }
+    }
+    if !errors.as_slice().is_empty() {
+        return Err(DeployError::InvalidBuild { errors });
+    }
+    for (number, build) in different.iter().enumerate() {
+        for (name, context) in &build.additional_contexts {
+            let Some(other) = context.strip_prefix("service:") else { continue };
+            let base = builds.iter().find(|build| build.name == other);
+            let base = base.and_then(|base| different.iter().position(|one| is_same(one, base)));
+            match (base, image_of(stack, other)) {
+                (Some(base), _) => drop(jobs[number].needs.insert(name.clone(), base)),
+                (None, Some(image)) => {
+                    jobs[number].contexts.insert(name.clone(), S::Context::image(image));
+                }
+                (None, None) => {}
+            }
+        }
+    }
+    bases::find(&mut jobs);
+    // One alone needs no name.
+    if let [job] = &mut jobs[..] {
+        job.name.clear();
+    }
+    Ok(jobs)
+}
+
+fn is_same(one: &ServiceBuild, other: &ServiceBuild) -> bool {
+    let parts = |build: &ServiceBuild| {
+        let ServiceBuild {
+            spec, context, additional_contexts, dockerfile, secret_files, ssh, ..
+        } = build.clone();
+        (spec, context, additional_contexts, dockerfile, secret_files, ssh)
+    };
+    parts(one) == parts(other)
+}
+
+/// Formats an error and its causes on one line.
+fn with_causes(error: &(dyn Error + 'static)) -> String {
+    let chain = std::iter::successors(Some(error), |&error| error.source());
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}

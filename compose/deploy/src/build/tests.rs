@@ -1,0 +1,102 @@
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::load;
+use crate::tests::MemoryProject;
+
+const FILE: &str = "
+services:
+  web:
+    build: {context: ./web, additional_contexts: {base: service:base}}
+    depends_on: [worker]
+  same:
+    image: shop-web
+    build: {context: ./web, additional_contexts: {base: service:base}}
+  base: {build: ./base}
+  worker: {image: 'worker:1', build: ./worker}
+  other: {image: 'shop-base:latest'}
+  db: {image: db}
+";
+
+#[test]
+fn services_that_are_asked_for_come_with_what_they_are_made_of() {
+    let stack = load(&MemoryProject::new(FILE), None).unwrap();
+    let names = |services: &[&str], with_dependencies| -> String {
+        let services: Vec<String> = services.iter().map(|name| (*name).to_owned()).collect();
+        let chosen = chosen(&stack, &services, with_dependencies).unwrap();
+        chosen.iter().map(|build| build.name.as_str()).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(names(&[], false), "web same base worker");
+    assert_eq!(names(&["web"], false), "web base");
+    assert_eq!(names(&["web"], true), "web base worker");
+    assert_eq!(names(&["db"], true), "");
+    assert!(chosen(&stack, &["none".to_owned()], false).is_err());
+}
+
+#[test]
+fn an_image_is_built_once_and_all_who_run_it_have_its_digest() {
+    let source = MemoryProject::new(FILE);
+    let mut stack = load(&source, None).unwrap();
+    let builds = chosen(&stack, &[], false).unwrap();
+    let jobs = jobs(&source, &stack, &builds).unwrap();
+    let names: Vec<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
+    assert_eq!(names, ["web", "base", "worker"]);
+    assert_eq!(jobs[0].needs, BTreeMap::from([("base".to_owned(), 1)]));
+    let tags: Vec<String> = jobs.iter().map(|job| job.spec.tags[0].clone()).collect();
+    let done = |digest: &str| BuildDone { digest: digest.to_owned(), ..BuildDone::default() };
+    pin(&mut stack, &tags, &["a", "b", "c"].map(done));
+    let image = |service: &str| image_of(&stack, service).unwrap();
+    assert_eq!(
+        ["web", "same", "base", "other", "worker", "db"].map(image),
+        [
+            "shop-web:latest@a",
+            "shop-web:latest@a",
+            "shop-base:latest@b",
+            "shop-base:latest@b",
+            "worker:1@c",
+            "db"
+        ]
+    );
+}
+
+#[test]
+fn platforms_that_no_node_has_are_not_built_for() {
+    let of = |names: &[&str]| -> Vec<Platform> {
+        let one = |name: &&str| {
+            Platform::from(name.parse::<shoal_proto::spec::platform::Platform>().unwrap())
+        };
+        names.iter().map(one).collect()
+    };
+    for (asked, used, built) in [
+        (&["linux/amd64", "linux/arm64"][..], &["linux/amd64"][..], &["linux/amd64"][..]),
+        (
+            &["linux/amd64", "linux/arm64"],
+            &["linux/arm64", "linux/amd64"],
+            &["linux/amd64", "linux/arm64"],
+        ),
+        (&["linux/arm64"], &["linux/amd64"], &["linux/arm64"]),
+        (&["linux/arm64", "linux/386"], &["linux/amd64"], &["linux/arm64", "linux/386"]),
+    ] {
+        let mut platforms = of(asked);
+        only_for(&mut platforms, &of(used));
+        assert_eq!(platforms, of(built), "{asked:?} on {used:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_job_starts_after_its_base_and_receives_its_digest() {
+    let source = MemoryProject::new(FILE);
+    let stack = load(&source, None).unwrap();
+    let mut jobs = jobs(&source, &stack, &chosen(&stack, &[], false).unwrap()).unwrap();
+    let start = |_, job: Job<String>, _| async move {
+        let digest = job.contexts.get("base").cloned().unwrap_or(job.name);
+        Ok::<_, ()>(BuildDone { digest, ..BuildDone::default() })
+    };
+    let results = run(&jobs, NonZeroUsize::MIN, start, |_, _| {}).await.unwrap();
+    let digests: Vec<_> = results.iter().map(|done| done.digest.as_str()).collect();
+    assert_eq!(digests, ["shop-base:latest@base", "base", "worker"]);
+
+    jobs[1].needs.insert("web".to_owned(), 0);
+    let error = run(&jobs, NonZeroUsize::MAX, start, |_, _| {}).await.unwrap_err();
+    assert!(matches!(error, BuildError::Cycle { names } if names == ["web", "base"]));
+}

@@ -1,0 +1,60 @@
+//! Errors that stop a deploy.
+
+use shoal_compose::{Diagnostic, Errors};
+use tonic::Status;
+
+/// The reason why a project cannot be loaded or deployed.
+#[derive(Debug, thiserror::Error)]
+pub enum DeployError {
+    /// The compose files are invalid, or refer to files that cannot be used.
+    #[error("the compose file can't be used\n{errors}")]
+    InvalidProject {
+        /// The problems, with their source locations.
+        errors: Errors,
+    },
+    /// A Dockerfile, build context or build secret cannot be opened.
+    #[error("the images can't be built\n{}", .errors)]
+    InvalidBuild {
+        /// The problems, with their source locations.
+        errors: Errors,
+    },
+    /// The caller selected a service that the project does not define.
+    #[error("the compose file has no service {name:?}")]
+    UnknownService {
+        /// The name as given.
+        name: String,
+    },
+    /// `COMPOSE_PARALLEL_LIMIT` is not an integer.
+    #[error("COMPOSE_PARALLEL_LIMIT is {0:?}; expected a number")]
+    InvalidParallelLimit(String),
+    /// The project files to copy to the nodes do not fit in one request.
+    #[error("what the services mount of the project has {size} MiB together; {most} are the most")]
+    MountsTooLarge {
+        /// The total size in MiB.
+        size: usize,
+        /// The limit in MiB.
+        most: usize,
+    },
+    /// The deploy would move a service away from the node that holds its data.
+    #[error(
+        "{service} has written to {path} on node {node}, and deploying from here would leave that data behind: \
+         deploy it there, or remove the service first"
+    )]
+    DataOnOtherNode {
+        /// The service's full name.
+        service: String,
+        /// The source of the writable bind mount.
+        path: String,
+        /// The name of the node that holds the data.
+        node: String,
+    },
+    /// The managers rejected a specific part of the compose file.
+    #[error("the cluster can't take the compose file\n{shown}")]
+    Rejected {
+        /// The managers' reason, with its source location.
+        shown: Box<Diagnostic>,
+    },
+    /// A call to the agent failed.
+    #[error(transparent)]
+    Rpc(#[from] Status),
+}

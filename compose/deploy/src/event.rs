@@ -1,0 +1,88 @@
+//! Warnings and notices that do not stop a deploy.
+
+use std::fmt;
+
+use crate::TreeError;
+
+/// Receives each [`Event`] as it occurs.
+pub type EventSink<'a> = &'a (dyn Fn(Event) + Sync);
+
+/// A warning or notice for the user. `Display` formats it as one line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// A file that is mounted read-write is copied for each task, so writes do not persist.
+    WritableCopy {
+        /// The file's path.
+        path: String,
+    },
+    /// A service is constrained to the node that has its mounted files.
+    PinnedToNode {
+        /// The service's full name.
+        service: String,
+        /// The node's name.
+        node: String,
+        /// The paths that cannot be copied to other nodes, each with the reason.
+        paths: Vec<(String, TreeError)>,
+    },
+    /// A service moves away from an unavailable node that holds its data.
+    DataLeftBehind {
+        /// The service's full name.
+        service: String,
+        /// The source of the writable bind mount.
+        path: String,
+        /// The name of the node that holds the data.
+        node: String,
+    },
+    /// No registry resolved an image's tag, so a service keeps its current digest.
+    DigestKept {
+        /// The service's full name.
+        service: String,
+        /// The image's name and tag.
+        image: String,
+    },
+    /// An image's tag could not be resolved to a digest.
+    ImageUnresolved {
+        /// The image's name and tag.
+        image: String,
+        /// The agent's error message.
+        reason: String,
+    },
+    /// Credentials were to be sent with the stack, but the user has none for a registry.
+    MissingCredentials {
+        /// The registry's host name.
+        registry: String,
+    },
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::WritableCopy { path } => write!(
+                f,
+                "each task has a copy of {}: what it writes there ends with it; use :ro, a folder or a volume",
+                path.as_str()
+            ),
+            Self::PinnedToNode { service: name, node, paths } => {
+                let reasons: Vec<_> =
+                    paths.iter().map(|(path, why)| format!("{path} {why}")).collect();
+                write!(f, "{name} stays on node {node}: {}", reasons.join("; "))
+            }
+            Self::DataLeftBehind { service, path: source, node: name } => {
+                write!(f, "warning: what {service} has written to {source} is on node {name}")
+            }
+            Self::DigestKept { service, image: name } => write!(
+                f,
+                "warning: no registry says what {name} is; {service} keeps the one that it has"
+            ),
+            Self::ImageUnresolved { image: name, reason } => write!(
+                f,
+                "warning: {}; each node looks for {name} itself, and they may find different versions",
+                reason.as_str()
+            ),
+            Self::MissingCredentials { registry } => write!(
+                f,
+                "warning: there is no login at {registry} to send along; log in with \"ctl login {registry}\""
+            ),
+        }
+    }
+}

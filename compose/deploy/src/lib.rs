@@ -1,0 +1,28 @@
+//! Deploys a compose project to a cluster.
+//!
+//! 1. [`load`] parses the compose files, and [`read_files`] adds the contents of secrets and configs. Neither
+//!    needs an agent.
+//! 2. [`build::plan`] selects the images to build, [`build::run`] builds them in dependency order, and
+//!    [`build::pin`] makes the services use the results.
+//! 3. [`deploy`] distributes mounted project files, resolves image tags to digests and submits the stack.
+//!
+//! Files, variables, credentials and build contexts come only from a [`ProjectSource`], never from this process's
+//! disk or environment. The crate neither prints nor prompts: it emits [`Event`]s and returns [`DeployError`]s.
+
+pub mod build;
+mod error;
+mod event;
+pub mod pin;
+mod project;
+mod project_mounts;
+mod source;
+mod submit;
+#[cfg(test)]
+mod tests;
+
+pub use error::DeployError;
+pub use event::{Event, EventSink};
+pub use project::{load, read_files};
+pub use project_mounts::tree_digest;
+pub use source::{CredentialLookup, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError};
+pub use submit::{DeployOptions, awaited_services, credentials_to_send, deploy};

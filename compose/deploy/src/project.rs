@@ -1,0 +1,53 @@
+//! Loads a project and the files that it refers to. Needs no agent.
+
+use std::io::ErrorKind;
+
+use shoal_compose::{Diagnostic, Errors, PayloadFile, Stack};
+
+use crate::{DeployError, ProjectSource, project_mounts};
+
+/// Parses the project's compose files. `name` overrides the project's name.
+///
+/// # Errors
+/// Returns [`DeployError::InvalidProject`] if the files are invalid or use unsupported features.
+pub fn load(source: &impl ProjectSource, name: Option<&str>) -> Result<Stack, DeployError> {
+    let read = |path: &str| source.read_text(path);
+    shoal_compose::load_stack(source.compose_files(), &source.load_options(name), &read)
+        .map_err(|errors| DeployError::InvalidProject { errors })
+}
+
+/// Reads file-based secrets and configs into `stack`, and checks that mounted project files exist.
+///
+/// # Errors
+/// Returns [`DeployError::InvalidProject`] with a diagnostic for each unusable file.
+pub fn read_files(source: &impl ProjectSource, stack: &mut Stack) -> Result<(), DeployError> {
+    let mut errors = Errors::default();
+    for file in &stack.files {
+        match (read_payload(source, file), stack.spec.payloads.get_mut(file.payload)) {
+            (Ok(data), Some(payload)) => payload.data = data,
+            (Ok(_), None) => {}
+            (Err(error), _) => errors.push(error),
+        }
+    }
+    project_mounts::missing(source, stack).into_iter().for_each(|error| errors.push(error));
+    match errors.as_slice() {
+        [] => Ok(()),
+        _ => Err(DeployError::InvalidProject { errors }),
+    }
+}
+
+fn read_payload(source: &impl ProjectSource, file: &PayloadFile) -> Result<Vec<u8>, Diagnostic> {
+    let (path, limit) = (&file.path, file.limit);
+    let problem = match source.read_file(path, limit) {
+        Ok(data) if !data.is_empty() => return Ok(data),
+        Ok(_) => format!(
+            "{path} is empty, as no secret or config of a cluster can be; mount it as a file"
+        ),
+        Err(error) => match error.kind() {
+            ErrorKind::IsADirectory => format!("{path} is a folder; want a file"),
+            ErrorKind::FileTooLarge => format!("{path} is too large; {limit} bytes are the most"),
+            _ => format!("can't read {path}: {error}"),
+        },
+    };
+    Err(file.diagnostic(problem))
+}

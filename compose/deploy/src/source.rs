@@ -1,0 +1,112 @@
+//! The interface between a deploy and the storage that holds the project.
+
+use std::io;
+
+use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
+use shoal_proto::v1::{FileTree, RegistryLogin};
+
+use crate::build::{BuildContext, Job};
+
+/// Maximum size in bytes of a file tree that is copied to the nodes. It is slightly below the managers' payload limit.
+pub const MAX_TREE_SIZE: usize = 1000 * 1024;
+
+/// An error whose type depends on the [`ProjectSource`].
+pub type SourceError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Returns the user's credentials for the registry of an image.
+pub type CredentialLookup<'a> = &'a (dyn Fn(&str) -> Option<RegistryLogin> + Sync);
+
+/// Provides a project's files, variables, registry credentials and build contexts.
+///
+/// Paths come from the compose files and may point anywhere. An implementation that serves an untrusted project must
+/// confine them.
+pub trait ProjectSource: Sync {
+    /// An opened build context.
+    type Context: BuildContext;
+
+    /// Returns the compose files in merge order.
+    fn compose_files(&self) -> Vec<SourceFile>;
+
+    /// Returns the variables, profiles and project directory. `name` overrides the project's name.
+    fn load_options<'a>(&'a self, name: Option<&'a str>) -> LoadOptions<'a>;
+
+    /// Reads a text file that a compose file refers to, such as an include or an env file.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable, too large or not text.
+    fn read_text(&self, path: &str) -> io::Result<String>;
+
+    /// Reads the file of a secret or config.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable. The error kind is `IsADirectory` for a directory, and `FileTooLarge` for a file
+    /// of more than `limit` bytes.
+    fn read_file(&self, path: &str, limit: usize) -> io::Result<Vec<u8>>;
+
+    /// Returns whether `path` is a directory, following symlinks.
+    ///
+    /// # Errors
+    /// Fails if `path` is inaccessible. The error kind is `NotFound` if it does not exist.
+    fn is_dir(&self, path: &str) -> io::Result<bool>;
+
+    /// Reads a file, or a directory recursively, that a service of `stack` mounts.
+    ///
+    /// # Errors
+    /// Returns the reason why the path cannot be copied to other nodes.
+    fn read_tree(&self, stack: &Stack, path: &str) -> Result<FileTree, TreeError>;
+
+    /// Returns a service of `stack` with a writable mount of a directory at, above or below `path`.
+    fn writing_service(&self, stack: &Stack, path: &str) -> Option<String>;
+
+    /// Returns whether a container could have planted a symlink along `path`.
+    fn is_untrusted(&self, stack: &Stack, path: &str) -> bool;
+
+    /// Returns the boot ID of the host on which the project's paths can be bind-mounted, if there is such a host.
+    fn boot_id(&self) -> Option<String>;
+
+    /// Returns the user's credentials for the registry of `image`.
+    fn credentials(&self, image: &str) -> Option<RegistryLogin>;
+
+    /// Opens the Dockerfile, secrets and contexts of each build, except `service:` contexts. Returns one result per
+    /// build, in order.
+    fn open_builds(
+        &self,
+        stack: &Stack,
+        builds: &[&ServiceBuild],
+    ) -> Vec<Result<Job<Self::Context>, SourceError>>;
+}
+
+/// The reason why a mounted path cannot be copied to other nodes. Each message is printed after the path.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TreeError {
+    /// The path does not exist, so the node creates it.
+    #[error("is made there")]
+    Missing,
+    /// The path is a directory that is mounted read-write.
+    #[error("may be written to (with :ro it would go to all nodes)")]
+    Writable,
+    /// A service has a writable mount that overlaps the path.
+    #[error("may be written to by {name}")]
+    WrittenByService {
+        /// The service's name.
+        name: String,
+    },
+    /// The path is inside a volume.
+    #[error("may be written to by whoever mounts its volume")]
+    InVolume,
+    /// The tree exceeds [`MAX_TREE_SIZE`].
+    #[error("is too large to be carried: {} KiB are the most", MAX_TREE_SIZE >> 10)]
+    TooLarge,
+    /// The tree contains a socket, FIFO or device.
+    #[error("can't be carried: {special} is no file")]
+    Special {
+        /// The special file's path.
+        special: String,
+    },
+    /// Part of the tree cannot be read.
+    #[error("can't be carried: {why}")]
+    Unreadable {
+        /// The source's description of the failure.
+        why: String,
+    },
+}

@@ -1,0 +1,121 @@
+//! An in-memory project, and tests that a deploy needs nothing else.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+
+use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
+use shoal_proto::v1::{FileTree, RegistryLogin};
+
+use super::*;
+use crate::build::{BuildContext, Job};
+
+pub(crate) struct MemoryProject {
+    compose: SourceFile,
+    files: BTreeMap<&'static str, &'static str>,
+    variables: BTreeMap<String, String>,
+}
+
+impl MemoryProject {
+    pub(crate) fn new(compose: &str) -> Self {
+        Self {
+            compose: SourceFile::new("compose.yml", compose),
+            files: BTreeMap::new(),
+            variables: BTreeMap::new(),
+        }
+    }
+}
+
+impl BuildContext for String {
+    fn image(reference: String) -> Self {
+        reference
+    }
+}
+
+impl ProjectSource for MemoryProject {
+    type Context = String;
+
+    fn compose_files(&self) -> Vec<SourceFile> {
+        vec![self.compose.clone()]
+    }
+
+    fn load_options<'a>(&'a self, name: Option<&'a str>) -> LoadOptions<'a> {
+        LoadOptions {
+            project_name: name,
+            default_name: "shop",
+            working_dir: "/shop",
+            environment: &self.variables,
+            profiles: &[],
+        }
+    }
+
+    fn read_text(&self, path: &str) -> io::Result<String> {
+        Ok((*self.files.get(path).ok_or(ErrorKind::NotFound)?).to_owned())
+    }
+
+    fn read_file(&self, path: &str, _: usize) -> io::Result<Vec<u8>> {
+        self.read_text(path).map(String::into_bytes)
+    }
+
+    fn is_dir(&self, path: &str) -> io::Result<bool> {
+        self.read_text(path).map(|_| false)
+    }
+
+    fn read_tree(&self, _: &Stack, _: &str) -> Result<FileTree, TreeError> {
+        Err(TreeError::Missing)
+    }
+
+    fn writing_service(&self, _: &Stack, _: &str) -> Option<String> {
+        None
+    }
+
+    fn is_untrusted(&self, _: &Stack, _: &str) -> bool {
+        false
+    }
+
+    fn boot_id(&self) -> Option<String> {
+        None
+    }
+
+    fn credentials(&self, _: &str) -> Option<RegistryLogin> {
+        None
+    }
+
+    fn open_builds(
+        &self,
+        _: &Stack,
+        builds: &[&ServiceBuild],
+    ) -> Vec<Result<Job<String>, SourceError>> {
+        builds
+            .iter()
+            .map(|build| Ok(Job::new(build.name.clone(), build.spec.clone(), BTreeMap::new())))
+            .collect()
+    }
+}
+
+#[test]
+fn files_and_variables_come_only_from_the_source() {
+    let compose = "services: {web: {image: web, secrets: [key]}}\nsecrets: {key: {file: $PATH}}";
+    let mut source = MemoryProject::new(compose);
+    source.variables.insert("PATH".to_owned(), "/etc/passwd".to_owned());
+    let mut stack = load(&source, None).unwrap();
+    let error = read_files(&source, &mut stack).unwrap_err();
+    let DeployError::InvalidProject { errors } = error else { panic!("{error}") };
+    assert_eq!(errors.as_slice()[0].line, 2);
+
+    source.files.insert("/etc/passwd", "uploaded");
+    read_files(&source, &mut stack).unwrap();
+    assert_eq!(stack.spec.payloads[0].data, b"uploaded");
+}
+
+/// Compiles only if a gRPC handler can await the steps.
+fn _steps_are_send(
+    client: &mut shoal_rpc::client::Client,
+    source: &MemoryProject,
+    stack: &mut Stack,
+    options: DeployOptions,
+) -> impl Send {
+    async move {
+        build::plan(client, source, stack, build::When::Always).await?;
+        deploy(client, source, stack, options, &drop).await
+    }
+}

@@ -1,0 +1,89 @@
+//! The [`ProjectSource`] for a project on the local disk.
+
+pub(super) mod build_job;
+mod tree;
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
+use shoal_deploy::{DeployError, ProjectSource, SourceError, TreeError};
+use shoal_proto::v1::{FileTree, RegistryLogin};
+
+use super::files::Opened;
+use super::writable_dirs::Written;
+use crate::command::build::context::Source;
+use crate::command::build::run::Job;
+use crate::host::credentials;
+use crate::host::untrusted_path::{How, is_in_volume, read_all};
+
+impl ProjectSource for Opened {
+    type Context = Source;
+
+    fn compose_files(&self) -> Vec<SourceFile> {
+        self.sources.clone()
+    }
+
+    fn load_options<'a>(&'a self, name: Option<&'a str>) -> LoadOptions<'a> {
+        self.options(name)
+    }
+
+    fn read_text(&self, path: &str) -> io::Result<String> {
+        self.reader()(path)
+    }
+
+    fn read_file(&self, path: &str, limit: usize) -> io::Result<Vec<u8>> {
+        let file = self.untrusted_dirs().file(path)?;
+        if file.metadata()?.is_dir() {
+            return Err(ErrorKind::IsADirectory.into());
+        }
+        Ok(read_all(file, limit as u64)?.ok_or(ErrorKind::FileTooLarge)?)
+    }
+
+    fn is_dir(&self, path: &str) -> io::Result<bool> {
+        Ok(fs::metadata(path)?.is_dir())
+    }
+
+    fn read_tree(&self, stack: &Stack, path: &str) -> Result<FileTree, TreeError> {
+        let found = Written::of(stack).foreign().find(Path::new(path), How::Follow);
+        let found = found.map_err(|error| TreeError::Unreadable { why: error.to_string() })?;
+        if is_in_volume(&found.real) {
+            return Err(TreeError::InVolume);
+        }
+        tree::read(&found)
+    }
+
+    fn writing_service(&self, stack: &Stack, path: &str) -> Option<String> {
+        Written::of(stack).by(Path::new(path)).map(str::to_owned)
+    }
+
+    fn is_untrusted(&self, stack: &Stack, path: &str) -> bool {
+        Written::of(stack).has(path)
+    }
+
+    fn boot_id(&self) -> Option<String> {
+        Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
+    }
+
+    fn credentials(&self, image: &str) -> Option<RegistryLogin> {
+        credentials::for_image(image)
+    }
+
+    fn open_builds(
+        &self,
+        stack: &Stack,
+        builds: &[&ServiceBuild],
+    ) -> Vec<Result<Job, SourceError>> {
+        let untrusted = build_job::foreign(stack, builds);
+        builds.iter().map(|build| Ok(build_job::job(build, &untrusted)?)).collect()
+    }
+}
+
+/// Converts a deploy error for printing. Unwraps a gRPC status, which the printer recognizes by its type.
+pub(super) fn report(error: DeployError) -> anyhow::Error {
+    match error {
+        DeployError::Rpc(status) => status.into(),
+        error => error.into(),
+    }
+}
