@@ -6,6 +6,7 @@ pub(crate) mod all_nodes;
 pub(crate) mod bool_flag;
 pub(crate) mod completion;
 pub(crate) mod docker_config;
+pub(crate) mod help;
 pub(crate) mod lazy_args;
 pub(crate) mod man_pages;
 pub(crate) mod platform;

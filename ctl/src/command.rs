@@ -32,7 +32,7 @@ use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
 use crate::cli::lazy_args::Late;
 pub(crate) use crate::cli::unsupported::command as typed;
 use crate::cli::{
-    bool_flag, completion, docker_config, lazy_args, man_pages, suggest, unsupported,
+    bool_flag, completion, docker_config, help, lazy_args, man_pages, suggest, unsupported,
 };
 use crate::client::{self, Client, Freshness};
 pub(crate) use crate::ui::listing::{Ids, Listing};
@@ -204,13 +204,15 @@ impl Cli {
             }
             Err(error) => error,
         };
+        let render_help =
+            |words| help::with_groups(Self::command()).try_get_matches_from(words).err();
         Err(match error.kind() {
             // With the switches as they are written.
-            ErrorKind::DisplayHelp => Self::try_parse_from(words).err().unwrap_or(error),
+            ErrorKind::DisplayHelp => render_help(words).unwrap_or(error),
             // Nothing but a group, and perhaps where the agent is: its help, and no mistake, as in Docker.
             ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
                 words.push("-h".into());
-                Self::try_parse_from(words).err().unwrap_or(error)
+                render_help(words).unwrap_or(error)
             }
             _ => unsupported::explained(error, &words),
         })
