@@ -1,29 +1,31 @@
-//! `.env` files (compose specification, "Env_file format"): `NAME=VALUE` lines with quotes, in which
-//! variables are replaced. A name alone takes the value that it has outside.
+//! Parses `.env` files (Compose Specification, "Env_file format"): `NAME=VALUE` lines with quoting
+//! and interpolation. A bare name inherits its value from the environment.
 
 use std::collections::BTreeMap;
 
 use crate::diagnostic::Diagnostic;
 use crate::interpolate::substitute;
 
-/// Bytes that the values of a file may have together: they can be made of each other.
+/// Maximum total size in bytes of a file's values. Values can reference each other and grow
+/// exponentially.
 const MOST: usize = 4 << 20;
-/// Nobody reads of more variables that a file lacks.
+/// Maximum number of unset-variable warnings per file.
 const MOST_TOLD: usize = 100;
 
-/// A variable that a value names and that is not set, which counts as empty. It may be the end of a password.
+/// A warning about an unset variable that expanded to an empty string. The cause may be an
+/// unescaped `$` in a password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unset {
-    /// Where the assignment begins, from 1.
+    /// Line on which the assignment starts (1-based).
     pub line: u32,
-    /// From 1, in characters.
+    /// Column at which the assignment starts, in characters (1-based).
     pub column: u32,
-    /// What is assigned, what it lacks, and what to write. The value is not told.
+    /// Warning text. It names the assigned and the unset variable, but never includes the value.
     pub rule: String,
 }
 
 impl Unset {
-    /// As it is shown, without the line.
+    /// Converts the warning to a diagnostic without a source line.
     #[must_use]
     pub fn diagnostic(&self, file: &str) -> Diagnostic {
         Diagnostic {
@@ -36,12 +38,14 @@ impl Unset {
     }
 }
 
-/// Reads such a file into `variables`, which may have those of files before. What `outside` knows
-/// goes before them where a value names another variable. Returns what the user should know.
+/// Parses an env file into `variables`, which may hold values from earlier files, and returns
+/// warnings about unset variables. During interpolation, `outside` takes precedence over
+/// `variables`.
 ///
 /// # Errors
-/// The first line that can't be read, with its number and without the value, which may be a
-/// password.
+///
+/// Returns an error for the first invalid line, with its line number but without the value, which
+/// may be a password.
 pub fn parse(
     text: &str,
     variables: &mut BTreeMap<String, String>,
@@ -86,32 +90,33 @@ pub fn parse(
         };
         total += value.len();
         if total > MOST {
-            return Err(at(format!("the values have more than {MOST} bytes")));
+            return Err(at(format!("the values expand to more than {MOST} bytes")));
         }
-        // Compose passes over those without a name.
+        // Docker Compose skips assignments with an empty name.
         if !name.is_empty() {
             variables.insert(name.to_owned(), value);
         }
     }
 }
 
-/// What an assignment that begins behind that text lacks.
+/// Builds the unset-variable warning for the assignment that follows the text `before`.
 fn lacks(before: &str, name: &str, unset: &str) -> Unset {
     let next = |count: usize| u32::try_from(count + 1).unwrap_or(u32::MAX);
     let same_line = before.rsplit('\n').next().unwrap_or_default();
-    let rule = format!("{name}: the variable {unset} is not set; it counts as empty");
+    let rule = format!("{name}: the variable {unset} is not set; defaulting to an empty string");
     Unset {
         line: next(before.matches('\n').count()),
         column: next(same_line.chars().count()),
-        rule: format!("{rule} (for a dollar itself write $$)"),
+        rule: format!("{rule} (use $$ for a literal dollar sign)"),
     }
 }
 
-/// Reads a file with `format: raw` likewise: values are what stands there. A name alone takes the value that it
-/// has outside.
+/// Parses an env file with `format: raw`, taking values verbatim. A bare name gets its value from
+/// `outside`.
 ///
 /// # Errors
-/// The first line without a name, or with a space in it.
+///
+/// Returns an error for the first variable name that is empty or contains whitespace.
 pub(crate) fn raw(
     text: &str,
     variables: &mut BTreeMap<String, String>,
@@ -128,7 +133,7 @@ pub(crate) fn raw(
             None => (line, outside(line)),
         };
         if name.is_empty() || name.contains([' ', '\t']) {
-            let rule = format!("{name:?} is no name of a variable; want NAME=VALUE");
+            let rule = format!("invalid variable name {name:?}: expected NAME=VALUE");
             return Err(format!("line {}: {rule}", index + 1));
         }
         variables.extend(value.map(|value| (name.to_owned(), value)));
@@ -136,7 +141,7 @@ pub(crate) fn raw(
     Ok(())
 }
 
-/// A variable's name, and what comes after the `=` or `:`; none for a name alone.
+/// Splits `text` into a variable name and the text after `=` or `:` (`None` for a bare name).
 fn name(text: &str) -> Result<(&str, Option<&str>), String> {
     let text = match text.strip_prefix("export") {
         Some(after) if after.starts_with([' ', '\t']) => after.trim_start_matches([' ', '\t']),
@@ -146,20 +151,21 @@ fn name(text: &str) -> Result<(&str, Option<&str>), String> {
     let name = text[..end].trim();
     let allowed = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '-' | '[' | ']');
     if !name.chars().all(allowed) {
-        return Err(format!("{name:?} is no name of a variable; want NAME=VALUE"));
+        return Err(format!("invalid variable name {name:?}: expected NAME=VALUE"));
     }
     let value = text[end..].strip_prefix(['=', ':']);
     let spaces = |c: char| c.is_whitespace() && c != '\n';
     Ok((name, value.map(|value| value.trim_start_matches(spaces))))
 }
 
-/// In single quotes a value stands for itself.
+/// A value before interpolation. Single-quoted values are literal.
 enum Written {
     Literal(String),
     Template(String),
 }
 
-/// The value that begins a text, and what comes after it. A value in quotes may have several lines.
+/// Parses the value at the start of `text` and returns it with the remaining input. Quoted values
+/// may span lines.
 fn quoted(text: &str) -> Result<(Written, &str), String> {
     let mut chars = text.chars();
     let Some(quote @ ('"' | '\'')) = chars.next() else {
@@ -168,7 +174,7 @@ fn quoted(text: &str) -> Result<(Written, &str), String> {
         return Ok((Written::Template(value.trim_end().to_owned()), after));
     };
     let mut inner = String::new();
-    let mut next = || chars.next().ok_or_else(|| "a quote without its end".to_owned());
+    let mut next = || chars.next().ok_or_else(|| "unterminated quote".to_owned());
     loop {
         match next()? {
             '\\' => match (quote, next()?) {
@@ -203,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_value_lacks_is_told_with_its_place_and_without_the_value() {
+    fn unset_warning_has_location_but_not_value() {
         let text =
             "# é\nA='a$b'\nB=\"x\n$A\"\n  PASSWORD=secret$word1$word1$OUTSIDE\nC=$$d${E:-e}$2";
         let mut read = BTreeMap::new();
@@ -223,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_values_are_what_stands_there() {
+    fn raw_values_are_verbatim() {
         let outside = |name: &str| (name == "OUTSIDE").then(|| "out".to_owned());
         let read = |text: &str| {
             let mut read = BTreeMap::new();
@@ -238,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn assignments_are_read_with_and_without_quotes() {
+    fn parses_quoted_and_unquoted_values() {
         let text = "# top\nA=1\nexport B = two # note\nC='a # b'\nD=\"x\\ny\"\nE=\nF: yaml\n";
         let read = parse(text).unwrap();
         let values: Vec<&str> = read.values().map(String::as_str).collect();
@@ -247,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_made_of_others_unless_they_are_in_single_quotes() {
+    fn interpolates_unless_single_quoted() {
         let text = "A=1\nB=${A}2\nC=\"$B $OUTSIDE\"\nD='$A'\nE=\"\\$A\"\nOUTSIDE\nNOWHERE\n";
         let read = parse(text).unwrap();
         let values: Vec<&str> = read.values().map(String::as_str).collect();
@@ -275,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn values_made_of_each_other_do_not_grow_without_end() {
+    fn limits_exponential_expansion() {
         let doubled = (1..40).map(|n| format!("A{n}=$A{0}$A{0}\n", n - 1));
         let text = format!("A0=0123456789\n{}", doubled.collect::<String>());
         assert!(parse(&text).unwrap_err().contains("more than"));

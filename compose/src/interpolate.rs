@@ -1,23 +1,26 @@
-//! `$NAME` and `${…}` in values (compose specification, "Interpolation"): `:-` and `-` give a
-//! default, `:?` and `?` an error, `:+` and `+` a replacement; with a colon, empty counts as
-//! unset. `$$` is a dollar, and so is one that no name and no brace follows.
+//! Interpolates `$NAME` and `${…}` in values (Compose Specification, "Interpolation").
+//!
+//! `:-` and `-` supply a default, `:?` and `?` raise an error, and `:+` and `+` supply a
+//! replacement. The colon forms treat an empty value as unset. `$$` is a literal dollar sign, as is
+//! a `$` not followed by a name or brace.
 
 use crate::diagnostic::Log;
 use crate::tree::{Node, Value, weight_of};
 
-/// The value of a variable that is set.
+/// Callback that returns a variable's value, or `None` if it is unset.
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// `${A:-${B:-…}}` deeper than this is refused.
+/// Maximum nesting depth of `${A:-${B:-…}}`.
 pub(crate) const MAX_DEPTH: usize = 20;
-/// Bytes that variables may bring to one value. No secret or config has half as many.
+/// Maximum number of bytes that variables may add to one value: at least twice the size of any
+/// secret or config.
 const MOST: usize = 2 << 20;
 
-/// Replaces variables in all values; keys stay as they are.
+/// Interpolates variables in all values. Keys are not interpolated.
 pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
     match &mut node.value {
         Value::Text(text) if text.contains('$') => {
-            // Nobody looks at it when there is too much already.
+            // Skip the work if the project already exceeds the size limit.
             if log.admit(node.place, 0).is_none() {
                 return;
             }
@@ -32,7 +35,7 @@ pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
                 Err(rule) => log.error(node.place, rule),
             }
             for name in unset {
-                let rule = format!("the variable {name} is not set; it counts as empty");
+                let rule = format!("the variable {name} is not set; defaulting to an empty string");
                 log.warn(node.place, rule);
             }
         }
@@ -44,8 +47,8 @@ pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
     }
 }
 
-/// The text with its variables replaced. Names of those that are not set and have no default are
-/// added to `unset`.
+/// Interpolates variables in `text`. Appends the names of unset variables that have no default to
+/// `unset`.
 pub(crate) fn substitute(
     text: &str,
     lookup: Lookup<'_>,
@@ -58,7 +61,7 @@ struct Template<'a> {
     lookup: Lookup<'a>,
     unset: &'a mut Vec<String>,
     depth: usize,
-    /// Bytes of the variables that were looked up.
+    /// Total size in bytes of the variable values looked up so far.
     brought: usize,
 }
 
@@ -69,7 +72,7 @@ impl<'a> Template<'a> {
 
     fn replace(&mut self, text: &str) -> Result<String, String> {
         if self.depth > MAX_DEPTH {
-            return Err("variables are nested too deep".to_owned());
+            return Err("variables are nested too deeply".to_owned());
         }
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
@@ -81,7 +84,7 @@ impl<'a> Template<'a> {
                 rest = after;
             } else if let Some(inner) = rest.strip_prefix('{') {
                 let end = closing(inner).ok_or_else(|| {
-                    format!("{text:?}: a ${{ without its }}; write $$ for a dollar")
+                    format!("{text:?}: ${{ has no closing }}; use $$ for a literal dollar sign")
                 })?;
                 out.push_str(&self.expand(&inner[..end])?);
                 rest = &inner[end + 1..];
@@ -109,16 +112,21 @@ impl<'a> Template<'a> {
         let value = (self.lookup)(name);
         self.brought += value.as_ref().map_or(0, String::len);
         match self.brought > MOST {
-            true => Err(format!("with {name} its variables have more than {MOST} bytes")),
+            true => Err(format!(
+                "cannot interpolate {name}: the variables in this value expand to more than \
+                 {MOST} bytes"
+            )),
             false => Ok(value),
         }
     }
 
-    /// What stands between the braces.
+    /// Evaluates the expression between `${` and `}`.
     fn expand(&mut self, text: &str) -> Result<String, String> {
         let (name, operator) = text.split_at(name_length(text));
         if name.is_empty() {
-            return Err(format!("${{{text}}} names no variable; write $$ for a dollar"));
+            return Err(format!(
+                "invalid variable name in ${{{text}}}; use $$ for a literal dollar sign"
+            ));
         }
         if operator.is_empty() {
             return self.value(name);
@@ -145,7 +153,9 @@ impl<'a> Template<'a> {
                 message if message.is_empty() => Err(format!("the variable {name} must be set")),
                 message => Err(format!("the variable {name} must be set: {message}")),
             },
-            _ => Err(format!("${{{text}}}: after the name comes :-, -, :?, ?, :+ or +")),
+            _ => Err(format!(
+                "invalid interpolation ${{{text}}}: expected :-, -, :?, ?, :+ or + after the name"
+            )),
         }
     }
 }
@@ -156,7 +166,8 @@ pub(crate) fn name_length(text: &str) -> usize {
     if first { end } else { 0 }
 }
 
-/// Where the brace that was opened before `text` is closed; a default may have braces of its own.
+/// Returns the offset of the `}` that closes the brace opened just before `text`, skipping nested
+/// braces.
 pub(crate) fn closing(text: &str) -> Option<usize> {
     let mut depth = 1;
     for (index, byte) in text.bytes().enumerate() {
@@ -186,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_replaced_as_the_specification_says() {
+    fn interpolation_follows_specification() {
         for (text, expected) in [
             ("plain", "plain"),
             ("$A-${A}", "a-a"),
@@ -207,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_takes_so_much_of_its_variables_and_no_more() {
+    fn limits_expansion_per_value() {
         let lookup = |_: &str| Some("a".repeat(super::MOST / 2));
         let run = |text: &str| substitute(text, &lookup, &mut Vec::new());
         assert_eq!(run("$A$B").unwrap().len(), super::MOST);
@@ -217,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_variable_is_refused() {
+    fn rejects_invalid_interpolation() {
         for text in ["${", "${}", "${1}", "${A!}", "${ A}", "${NO:?why}", "${NO?}"] {
             assert!(run(text).is_err(), "{text}");
         }

@@ -1,5 +1,5 @@
-//! Reads a project's mappings key by key into what the cluster wants: each key is taken once, and what
-//! is left over is what the cluster can't do yet.
+//! Converts project mappings to cluster specs key by key. Each key is consumed once, and leftover
+//! keys are reported as unsupported.
 
 use std::num::{IntErrorKind, ParseIntError};
 use std::str::FromStr;
@@ -11,8 +11,8 @@ use shoal_proto::units::duration;
 use crate::diagnostic::Log;
 use crate::tree::{Key, Node, Place, Value};
 
-/// A mapping that is being read. Its values are what the table of the specification says, so that
-/// only what the cluster wants besides is looked at.
+/// A mapping being converted. Its values already match the schema, so only Shoal's additional
+/// constraints are checked.
 pub(crate) struct Section<'a> {
     path: String,
     place: Place,
@@ -29,35 +29,35 @@ impl<'a> Section<'a> {
         self.place
     }
 
-    /// `services.web`
+    /// Returns the dotted path of this mapping, such as `services.web`.
     pub(crate) fn path(&self) -> &str {
         &self.path
     }
 
-    /// `services.web.image` for a key of this mapping.
+    /// Returns the dotted path of `key`, such as `services.web.image`.
     pub(crate) fn at(&self, key: &str) -> String {
         format!("{}.{key}", self.path)
     }
 
-    /// Whether a key is there and has something, be it wrong.
+    /// Returns whether `key` has a non-null value, even an invalid one.
     pub(crate) fn has(&self, key: &str) -> bool {
         self.place_of(key).is_some()
     }
 
-    /// Of the value of a key that has something.
+    /// Returns the source location of the value of `key`, unless it is missing or null.
     pub(crate) fn place_of(&self, key: &str) -> Option<Place> {
         let (_, node) = self.entries.iter().find(|(own, _)| own.name == key)?;
         (node.value != Value::Null).then_some(node.place)
     }
 
-    /// The value of a key; none when it has nothing that can be used.
+    /// Consumes `key` and returns its value, or `None` if it is missing, null or invalid.
     pub(crate) fn take(&mut self, key: &str) -> Option<&'a Node> {
         let index = self.entries.iter().position(|(own, _)| own.name == key)?;
         let (_, node) = self.entries.remove(index);
         (!matches!(node.value, Value::Null | Value::Wrong)).then_some(node)
     }
 
-    /// What there won't be, with the reason.
+    /// Consumes an unsupported key and reports `rule` as an error if the key is set.
     pub(crate) fn refuse(&mut self, key: &str, rule: &str, log: &mut Log) {
         let path = self.at(key);
         if let Some(node) = self.take(key).filter(|node| !is_empty(node)) {
@@ -65,7 +65,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// What is taken and does nothing here, with what would.
+    /// Consumes `key` and, if it is set, warns that it has no effect.
     pub(crate) fn idle(&mut self, key: &str, rule: &str, log: &mut Log) {
         let path = self.at(key);
         if let Some(node) = self.take(key).filter(|node| !is_empty(node)) {
@@ -73,12 +73,12 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Passes over what means nothing to the cluster, or was used before.
+    /// Discards keys that are irrelevant to the cluster or were handled earlier.
     pub(crate) fn ignore(&mut self, keys: &[&str]) {
         self.entries.retain(|(own, _)| !keys.contains(&own.name.as_str()));
     }
 
-    /// A mapping below this one.
+    /// Consumes `key` and returns its value as a nested section.
     pub(crate) fn part(&mut self, key: &str) -> Option<Self> {
         let path = self.at(key);
         self.take(key).map(|node| Self::of(&path, node))
@@ -107,19 +107,19 @@ impl<'a> Section<'a> {
         duration::parse(self.take(key)?.as_text()?).ok().map(proto_duration)
     }
 
-    /// Names and values, with nothing for those that have none.
+    /// Consumes a mapping and yields its entries, with `None` for null values.
     pub(crate) fn pairs(&mut self, key: &str) -> impl Iterator<Item = (&'a Key, Option<&'a str>)> {
         let entries = self.take(key).and_then(Node::as_map).into_iter().flatten();
         entries.map(|(key, value)| (key, value.as_text()))
     }
 
-    /// Labels and the like.
+    /// Consumes a string-to-string mapping such as `labels`. Null values become empty strings.
     pub(crate) fn labels<M: FromIterator<(String, String)>>(&mut self, key: &str) -> M {
         let pairs = self.pairs(key);
         pairs.map(|(key, value)| (key.name.clone(), value.unwrap_or_default().to_owned())).collect()
     }
 
-    /// A value of which the cluster wants more than the specification.
+    /// Consumes `key` and converts its value with `parse`, reporting any error to `log`.
     pub(crate) fn parsed<T, E: ToString>(
         &mut self,
         key: &str,
@@ -128,7 +128,7 @@ impl<'a> Section<'a> {
     ) -> Option<T> {
         let path = self.at(key);
         let node = self.take(key)?;
-        // Of a variable that could not be replaced all is said.
+        // A failed interpolation has already been reported.
         let text =
             node.as_text().filter(|text| !(text.contains('$') && log.has_error_at(node.place)))?;
         parse(text)
@@ -136,12 +136,13 @@ impl<'a> Section<'a> {
             .ok()
     }
 
-    /// Those that are left, in the order of the file.
+    /// Returns the unconsumed entries in file order.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&'a str, &'a Node)> {
         self.entries.iter().map(|(key, node)| (key.name.as_str(), *node))
     }
 
-    /// What is left can't be done yet.
+    /// Reports every unconsumed key as unsupported, except for empty values and third-party
+    /// extensions.
     pub(crate) fn finish(self, log: &mut Log) {
         for (key, node) in &self.entries {
             let is_own = key.name.starts_with("x-") && !key.name.starts_with("x-shoal-");
@@ -152,7 +153,7 @@ impl<'a> Section<'a> {
     }
 }
 
-/// Whether it says nothing.
+/// Returns whether the value is null, invalid, `false` or an empty list.
 fn is_empty(node: &Node) -> bool {
     match &node.value {
         Value::Null | Value::Wrong | Value::Bool(false) => true,
@@ -161,15 +162,15 @@ fn is_empty(node: &Node) -> bool {
     }
 }
 
-/// A whole number of a size, for [`Section::parsed`].
+/// Parses an integer of type `T`, for use with [`Section::parsed`].
 pub(crate) fn whole<T: FromStr<Err = ParseIntError>>(text: &str) -> Result<T, String> {
     text.parse::<T>().map_err(|error| match error.kind() {
         IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => {
-            format!("{text:?} is too large a number")
+            format!("{text:?} is out of range")
         }
         _ if text.parse::<i64>().is_ok() => {
-            format!("{text:?} is negative; want a whole number, 0 or more")
+            format!("{text:?} is negative; expected an integer of 0 or more")
         }
-        _ => format!("{text:?} is not a whole number"),
+        _ => format!("{text:?} is not an integer"),
     })
 }

@@ -1,14 +1,16 @@
-//! Project names, by Compose's rule: lower-case letters, digits, `-` and `_`, a letter or digit first.
+//! Validates and derives names. As in Docker Compose, a project name consists of lowercase letters,
+//! digits, `-` and `_`, and starts with a letter or digit.
 
 use crate::LoadOptions;
 use crate::diagnostic::Log;
 use crate::interpolate::substitute;
 use crate::tree::{Node, Place};
 
-/// Letters of one: it stands before all other names.
+/// Maximum length of a project name, which prefixes all resource names.
 const LONGEST: usize = 128;
 
-/// Makes a project name of a folder's name: what is not allowed is left out. May be empty.
+/// Derives a project name from a directory name by lowercasing it and dropping invalid characters.
+/// The result may be empty.
 #[must_use]
 pub fn normalize_project_name(text: &str) -> String {
     let lower = text.to_lowercase();
@@ -17,28 +19,32 @@ pub fn normalize_project_name(text: &str) -> String {
     kept.trim_start_matches(['-', '_']).to_owned()
 }
 
-/// A service, network or volume: as the specification's pattern for keys.
+/// Returns whether `text` is a valid service, network or volume key in the Compose Specification.
 pub(crate) fn is_key(text: &str) -> bool {
     !text.is_empty()
         && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
 }
 
-/// Docker's rule for containers: a letter or digit, then those and `_.-`.
+/// Validates a container name by Docker's rule: a letter or digit followed by letters, digits or
+/// `_.-`.
 pub(crate) fn container_name(text: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric();
     let is_inner = |c: char| is_plain(c) || matches!(c, '_' | '.' | '-');
     match text.starts_with(is_plain) && text.chars().all(is_inner) && text.len() <= 128 {
         true => Ok(()),
         false => Err(format!(
-            "{text:?} can't be a container's name: want up to 128 letters, digits, _, . and -, a \
-             letter or digit first"
+            "invalid container name {text:?}: expected up to 128 letters, digits, _, . and -, \
+             starting with a letter or digit"
         )),
     }
 }
 
-/// The argument, `COMPOSE_PROJECT_NAME`, `name:` of the last file that has it, the folder (compose
-/// specification, "Version and name top-level elements", and Compose's documentation, "Specify a
-/// project name"). Only one that somebody types must be right; others are made so.
+/// Determines the project name from, in order: the explicit option, `COMPOSE_PROJECT_NAME`, the
+/// last `name:` in the files, and the directory name. The first two must be valid; the others are
+/// normalized.
+///
+/// See the Compose Specification, "Version and name top-level elements", and the Docker docs,
+/// "Specify a project name".
 pub(crate) fn project_name(
     documents: &[Node],
     options: &LoadOptions<'_>,
@@ -51,8 +57,9 @@ pub(crate) fn project_name(
             return short(name, place, log);
         }
         let origin = if options.project_name.is_none() { " in COMPOSE_PROJECT_NAME" } else { "" };
-        let rule = "a name has lower-case letters, digits, '-' and '_', a letter or digit first";
-        log.error(place, format!("the stack's name {name:?}{origin} can't be one: {rule}"));
+        let rule =
+            "expected lowercase letters, digits, '-' and '_', starting with a letter or digit";
+        log.error(place, format!("invalid stack name {name:?}{origin}: {rule}"));
         return None;
     }
     let lookup = |name: &str| options.environment.get(name).cloned();
@@ -62,7 +69,10 @@ pub(crate) fn project_name(
     let name =
         names.find_map(|name| Some(normalize_project_name(&name)).filter(|it| !it.is_empty()));
     if name.is_none() {
-        log.error(place, "the folder's name gives no name for the stack; give one");
+        log.error(
+            place,
+            "cannot derive a stack name from the directory name; specify one explicitly",
+        );
     }
     short(&name?, place, log)
 }
@@ -70,7 +80,7 @@ pub(crate) fn project_name(
 fn short(name: &str, place: Place, log: &mut Log) -> Option<String> {
     if name.len() > LONGEST {
         let rule =
-            format!("the stack's name has {} letters; want {LONGEST} at the most", name.len());
+            format!("the stack name is {} characters long; the maximum is {LONGEST}", name.len());
         log.error(place, rule);
         return None;
     }

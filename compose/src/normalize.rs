@@ -1,5 +1,5 @@
-//! Reads a file's tree by the table: each value becomes what its attribute wants, short forms become
-//! long ones, and what fits nowhere is an error at its place.
+//! Normalizes a file's tree against the schema: coerces each value to its attribute's type, expands
+//! short syntax, and reports invalid values with their locations.
 
 use shoal_proto::ByteSize;
 use shoal_proto::text::suggest::{any_of, nearest, slips};
@@ -11,30 +11,30 @@ use crate::spec::{self, Attribute, EXTENSIONS, Kind};
 use crate::tree::{Map, Node, Place, Tag, Value};
 use crate::{go_format, merge, number, path};
 
-/// Reads the nodes of one file.
+/// Normalizer for the nodes of one file.
 pub(crate) struct Reader<'a> {
     pub(crate) log: &'a mut Log,
-    /// Relative paths are from here.
+    /// Base directory for relative paths.
     pub(crate) folder: &'a str,
-    /// What `~` is.
+    /// Home directory, used to expand `~`.
     pub(crate) home: Option<String>,
-    /// `services.web.image`, of the node that is read.
+    /// Dotted path of the current node, such as `services.web.image`.
     pub(crate) path: String,
 }
 
 impl Reader<'_> {
-    /// An error about the node that is read, or one below it.
+    /// Reports an error, prefixed with the path of the current node.
     pub(crate) fn refuse(&mut self, place: Place, rule: impl AsRef<str>) {
         let rule = rule.as_ref();
         let message = match self.path.as_str() {
-            // The whole file has no path.
+            // The document root has an empty path.
             "" => rule.to_owned(),
             path => format!("{path}: {rule}"),
         };
         self.log.error(place, message);
     }
 
-    /// Does something below a name of the node that is read.
+    /// Runs `work` with `name` appended to the current path.
     pub(crate) fn below<T>(&mut self, name: &str, work: impl FnOnce(&mut Self) -> T) -> T {
         let length = self.path.len();
         if length > 0 {
@@ -46,7 +46,7 @@ impl Reader<'_> {
         done
     }
 
-    /// Makes the node what the attribute wants.
+    /// Coerces `node` to `kind` in place, reporting any mismatch.
     pub(crate) fn read(&mut self, kind: &'static Kind, node: &mut Node) {
         if node.tag == Tag::Reset {
             node.value = Value::Null;
@@ -92,12 +92,12 @@ impl Reader<'_> {
                 Ok(Value::Map(self.record(attributes, entries)))
             }
             (Kind::Map(_) | Kind::Record(_) | Kind::RecordOf(..), other) => {
-                Err(format!("want a mapping, found {}", other.describe()))
+                Err(format!("expected a mapping, found {}", other.describe()))
             }
             (Kind::Words, Value::List(items)) => {
                 let count = items.iter().filter(|item| item.tag != Tag::Reset).count();
                 let words = self.list(&Kind::Text, node.place, Value::List(items));
-                // Without one of its words it is another command.
+                // Dropping an invalid argument would change the command, so invalidate all of it.
                 words.map(|it| if it.len() == count { Value::List(it) } else { Value::Wrong })
             }
             (kind, value) => self.scalar(kind, node.place, value),
@@ -108,7 +108,7 @@ impl Reader<'_> {
         }
     }
 
-    /// One text is a list of one.
+    /// Normalizes a list. A single scalar is accepted for a list of strings.
     fn list(
         &mut self,
         item: &'static Kind,
@@ -121,13 +121,13 @@ impl Reader<'_> {
             Value::Text(_) | Value::Number(_) | Value::Bool(_) if is_text => {
                 vec![Node::new(place, value)]
             }
-            other => return Err(format!("want a list, found {}", other.describe())),
+            other => return Err(format!("expected a list, found {}", other.describe())),
         };
         items.retain(|item| item.tag != Tag::Reset);
         for empty in items.iter().filter(|item| item.value == Value::Null) {
             self.refuse(
                 empty.place,
-                "the list has an item with nothing in it; leave it out, or write \"\"",
+                "the list has an empty item; remove it, or use \"\" for an empty string",
             );
         }
         items.iter_mut().for_each(|node| self.read(item, node));
@@ -135,12 +135,13 @@ impl Reader<'_> {
         Ok(items)
     }
 
-    /// What nobody knows is an error; `x-` keys are everyone's own, but for those of Shoal.
+    /// Normalizes a mapping with fixed keys. Unknown keys are errors, except for `x-` extensions
+    /// outside `x-shoal-`.
     fn record(&mut self, attributes: &'static [Attribute], mut entries: Map) -> Map {
         entries.retain(|key, node| {
             if let Some(attribute) = spec::attribute(attributes, &key.name) {
                 if attribute.kind.is_unsaid(&node.value) {
-                    // Nor is what files before say.
+                    // The attribute counts as unset, which also resets values from earlier files.
                     *node = Node { tag: Tag::Reset, ..Node::new(node.place, Value::Null) };
                     return true;
                 }
@@ -151,7 +152,7 @@ impl Reader<'_> {
             if name.starts_with("x-") && !name.starts_with("x-shoal-") {
                 return true;
             }
-            // What may be meant is not looked for in what is not shown.
+            // Skip the suggestion search once the error limit is reached.
             if self.log.is_full() {
                 return false;
             }
@@ -159,18 +160,19 @@ impl Reader<'_> {
             let below = attributes.iter().find(|attribute| attribute.kind.has(name));
             let home = home.map(|(_, home)| *home).or(below.map(|attribute| attribute.name));
             let known = attributes.iter().map(|attribute| attribute.name);
-            // In the first version of the format they stood at the top.
+            // Version 1 of the file format had services at the top level.
             let is_service = self.path.is_empty()
                 && ["image", "build"].into_iter().any(|key| node.get(key).is_some());
             let rule = match (home, nearest(name, known)) {
-                // As `network` in a service: builds have that, and who writes it means none.
+                // For example, `network` is valid under `build`, but in a service it is probably a
+                // typo.
                 (Some(home), Some(near)) if slips(near, name) == 1 => {
-                    format!("{name:?} has no meaning here, but in {home}; did you mean {near:?}?")
+                    format!("{name:?} is not allowed here, only in {home}; did you mean {near:?}?")
                 }
-                (Some(home), _) => format!("{name:?} has no meaning here, but in {home}"),
+                (Some(home), _) => format!("{name:?} is not allowed here, only in {home}"),
                 (None, Some(near)) => format!("unknown key {name:?}; did you mean {near:?}?"),
                 (None, None) if is_service => {
-                    format!("unknown key {name:?}; a service stands below services:")
+                    format!("unknown key {name:?}; services must be defined under services:")
                 }
                 (None, None) => format!("unknown key {name:?}"),
             };
@@ -187,25 +189,25 @@ impl Reader<'_> {
             return match value {
                 Value::Bool(flag) => Ok(Value::Bool(flag)),
                 Value::Text(text) => self.flag(place, &text).map(Value::Bool),
-                _ => Err(format!("want true or false, found {found}")),
+                _ => Err(format!("expected true or false, found {found}")),
             };
         }
         let is_number = matches!(value, Value::Number(_));
         let text = match value {
             Value::Text(text) | Value::Number(text) => text,
             Value::Bool(flag) => flag.to_string(),
-            _ => return Err(format!("want a text, found {found}")),
+            _ => return Err(format!("expected a string, found {found}")),
         };
         match kind {
             Kind::Whole => whole(&text).map(|number| Value::Number(number.to_string())),
             Kind::Count => match whole(&text)? {
                 number @ 0.. => Ok(Value::Number(number.to_string())),
-                _ => Err(format!("{text:?} is negative; want a whole number, 0 or more")),
+                _ => Err(format!("{text:?} is negative; expected an integer of 0 or more")),
             },
             Kind::Checked(rule) => rule(&text).map(|()| Value::Text(text)),
             Kind::Fraction => match text.parse::<f64>() {
                 Ok(number) if number.is_finite() => Ok(Value::Number(text)),
-                _ => Err(format!("{text:?} is not a number such as 0.5")),
+                _ => Err(format!("invalid number {text:?}: expected a value such as 0.5")),
             },
             Kind::Bytes => bytes(&text).map(|bytes| Value::Text(bytes.to_string())),
             Kind::Duration => match duration::parse(&text) {
@@ -215,11 +217,12 @@ impl Reader<'_> {
             Kind::Mode => self.mode(place, &text, is_number).map(Value::Text),
             Kind::Choice(known) => match known.contains(&text.as_str()) {
                 true => Ok(Value::Text(text)),
-                false => {
-                    Err(format!("{text:?} is unknown; want {}", any_of(known.iter().copied())))
-                }
+                false => Err(format!(
+                    "invalid value {text:?}: expected {}",
+                    any_of(known.iter().copied())
+                )),
             },
-            // Whoever reads it says that nobody fetches it.
+            // Remote files are rejected later, when they are opened.
             Kind::Path if path::is_elsewhere(&text) => Ok(Value::Text(text)),
             Kind::Path => self.absolute(&text).map(Value::Text),
             Kind::Context => match path::is_remote(&text) {
@@ -234,11 +237,13 @@ impl Reader<'_> {
     fn words(&mut self, place: Place, text: &str) -> Result<Value, String> {
         let Line { words, rest } = shellwords::split(text)?;
         if !rest.is_empty() {
-            let rule = "is left out, as in Compose: no shell reads the line";
-            let want = r#"for one write ["sh", "-c", "LINE"], for an argument put it in quotes"#;
+            let rule =
+                "is ignored, as in Docker Compose, because the command does not run in a shell";
+            let want =
+                r#"use ["sh", "-c", "LINE"] to run a shell, or quote it to pass it as an argument"#;
             self.log.warn(place, format!("{}: {rest:?} {rule}; {want}", self.path));
         }
-        // They are far more than the text that they are in.
+        // One node per word takes far more memory than the original string.
         if self.log.admit(place, words.len()).is_none() {
             return Ok(Value::Wrong);
         }
@@ -249,23 +254,25 @@ impl Reader<'_> {
         path::absolute(self.folder, self.home.as_deref(), text)
     }
 
-    /// As in YAML 1.1 too, which many still write.
+    /// Parses a boolean. The YAML 1.1 forms such as `yes` and `off` are accepted with a warning.
     fn flag(&mut self, place: Place, text: &str) -> Result<bool, String> {
         let flag = match text.to_ascii_lowercase().as_str() {
             "true" => return Ok(true),
             "false" => return Ok(false),
             "y" | "yes" | "on" => true,
             "n" | "no" | "off" => false,
-            _ => return Err(format!("want true or false, found {text:?}")),
+            _ => return Err(format!("expected true or false, found {text:?}")),
         };
-        self.log.warn(place, format!("{}: {text} counts as {flag}; write {flag}", self.path));
+        self.log
+            .warn(place, format!("{}: {text} is treated as {flag}; use {flag} instead", self.path));
         Ok(flag)
     }
 
     fn mode(&mut self, place: Place, text: &str, is_number: bool) -> Result<String, String> {
         let mode = number::file_mode(text, is_number)?;
         if is_number && !text.starts_with('0') {
-            let rule = format!("{text} without a 0 before it is decimal: 0{mode:o}");
+            let rule =
+                format!("{text} has no leading 0 and is read as decimal, giving mode 0{mode:o}");
             self.log.warn(place, format!("{}: {rule}", self.path));
         }
         Ok(format!("0{mode:o}"))
@@ -276,12 +283,13 @@ fn whole(text: &str) -> Result<i64, String> {
     let is_long = |text: &str| text.trim_start_matches('-').bytes().all(|c| c.is_ascii_digit());
     match number::integer(text) {
         Some(number) => Ok(number),
-        None if !text.is_empty() && is_long(text) => Err(format!("{text:?} is too large a number")),
-        None => Err(format!("{text:?} is not a whole number")),
+        None if !text.is_empty() && is_long(text) => Err(format!("{text:?} is out of range")),
+        None => Err(format!("{text:?} is not an integer")),
     }
 }
 
-/// `512m`, or a number below 0 where that means no limit.
+/// Parses a byte size such as `512m`. Negative numbers are accepted because they can mean
+/// unlimited.
 fn bytes(text: &str) -> Result<i64, String> {
     if let Ok(number) = text.parse::<i64>() {
         return Ok(number);
@@ -289,5 +297,5 @@ fn bytes(text: &str) -> Result<i64, String> {
     let size: ByteSize = text
         .parse()
         .map_err(|error: shoal_proto::units::bytesize::ByteSizeError| error.to_string())?;
-    i64::try_from(size.0).map_err(|_| format!("{text:?} is more than any machine has"))
+    i64::try_from(size.0).map_err(|_| format!("size {text:?} is too large"))
 }

@@ -1,12 +1,12 @@
-//! Numbers as YAML has them: `0x10`, `0o17`, `017` and `1_000` too.
+//! Parses YAML numbers, including `0x10`, `0o17`, `017` and `1_000`.
 
-/// Whether a scalar without quotes is a number.
+/// Returns whether an unquoted scalar is a number.
 pub(crate) fn is_number(text: &str) -> bool {
     exact(text).is_some() || fraction(text).is_some()
 }
 
-/// A whole number in any of its forms, and those that only look like a fraction: `1.0`, or `08`,
-/// which is no octal number.
+/// Parses an integer in any notation. Also accepts integral floats such as `1.0` and `08` (which is
+/// not valid octal).
 pub(crate) fn integer(text: &str) -> Option<i64> {
     let whole_fraction = || {
         let number = fraction(text)?;
@@ -19,7 +19,7 @@ pub(crate) fn whole(text: &str) -> Option<i64> {
     exact(text).and_then(|number| i64::try_from(number).ok())
 }
 
-/// The same where it may be larger.
+/// Parses an integer literal into an `i128`.
 pub(crate) fn exact(text: &str) -> Option<i128> {
     let digits = digits(text)?;
     let (radix, body) = match digits.as_bytes() {
@@ -29,14 +29,14 @@ pub(crate) fn exact(text: &str) -> Option<i128> {
         [b'0', _, ..] => (8, &digits[1..]),
         _ => (10, digits.as_str()),
     };
-    // It may have no second sign: 0-3 is a range.
+    // Reject a second sign: `0-3` is a range.
     let body = if body.starts_with(['+', '-']) { "" } else { body };
     let number = i128::from_str_radix(body, radix).ok()?;
     Some(if text.starts_with('-') { -number } else { number })
 }
 
-/// A file's mode. As in Compose the value of a number counts, which is octal with a 0 before it; a text
-/// is octal.
+/// Parses a file mode. As in Docker Compose, a YAML number is octal only with a leading 0, while a
+/// string is always octal.
 pub(crate) fn file_mode(text: &str, is_number: bool) -> Result<u32, String> {
     let parsed = match is_number {
         true => whole(text).and_then(|number| u32::try_from(number).ok()),
@@ -44,7 +44,7 @@ pub(crate) fn file_mode(text: &str, is_number: bool) -> Result<u32, String> {
     };
     parsed
         .filter(|mode| *mode <= 0o7777)
-        .ok_or_else(|| format!("{text:?} is not a file's mode; want octal digits such as 0440"))
+        .ok_or_else(|| format!("invalid file mode {text:?}: expected octal digits such as 0440"))
 }
 
 fn fraction(text: &str) -> Option<f64> {
@@ -53,7 +53,7 @@ fn fraction(text: &str) -> Option<f64> {
     Some(if text.starts_with('-') { -number } else { number })
 }
 
-/// Without its sign.
+/// Strips the sign and underscores. Returns `None` unless the rest starts with a digit or a dot.
 fn digits(text: &str) -> Option<String> {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     let is_right = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
@@ -65,7 +65,7 @@ mod tests {
     use super::{exact, integer, is_number, whole};
 
     #[test]
-    fn whole_numbers_have_many_forms() {
+    fn parses_all_integer_notations() {
         for (text, expected) in [
             ("1", Some(1)),
             ("-5", Some(-5)),
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_no_numbers() {
+    fn distinguishes_strings_from_numbers() {
         for text in
             ["", ".", "-", "1.2.3", "0x", "0xg", "1-2", "0-3", "e5", "+-5", "inf", "12:30", "1e999"]
         {

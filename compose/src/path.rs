@@ -1,25 +1,26 @@
-//! Paths of the host that a file names.
+//! Resolves host paths referenced in compose files.
 
-/// From the folder, or from home for `~`; as they are written, with no link followed.
+/// Resolves `path` against the base directory, or against `home` if it starts with `~`. Symlinks
+/// are not followed.
 pub(crate) fn absolute(folder: &str, home: Option<&str>, path: &str) -> Result<String, String> {
     if path.starts_with('/') || is_windows(path) {
         return Ok(path.to_owned());
     }
     if let Some(rest) = path.strip_prefix('~') {
         let home = home.filter(|home| home.starts_with('/'));
-        let home = home.ok_or_else(|| format!("{path:?}: HOME is not set, so ~ is no folder"))?;
+        let home = home.ok_or_else(|| format!("cannot expand ~ in {path:?}: HOME is not set"))?;
         return Ok(format!("{home}{rest}"));
     }
     Ok(clean(&format!("{folder}/{path}")))
 }
 
-/// An absolute path without `.`, `..` and `//`.
+/// Lexically normalizes an absolute path, removing `.`, `..` and `//`.
 pub(crate) fn clean(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
         match part {
             "." | "" => {}
-            // As the kernel does: what is above the root is the root.
+            // As in the kernel, `/..` is `/`.
             ".." => drop(parts.pop()),
             part => parts.push(part),
         }
@@ -27,12 +28,12 @@ pub(crate) fn clean(path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// Whether a clean path is a folder's or leads into it.
+/// Returns whether a normalized path is the given directory or is inside it.
 pub(crate) fn is_in(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// The folder that something is in.
+/// Returns the parent directory of `path`.
 pub(crate) fn parent(path: &str) -> &str {
     match path.rsplit_once('/') {
         Some(("", _)) | None => "/",
@@ -40,20 +41,23 @@ pub(crate) fn parent(path: &str) -> &str {
     }
 }
 
-/// `C:\folder` or `C:/folder`, which is no path here and is left to say so to whoever mounts it.
+/// Returns whether `path` is a Windows path such as `C:\dir` or `C:/dir`. Such paths are left
+/// unchanged here and rejected when used as a mount.
 pub(crate) fn is_windows(path: &str) -> bool {
     let bytes = path.as_bytes();
     path.starts_with("\\\\")
         || matches!(bytes, [drive, b':', b'\\' | b'/', ..] if drive.is_ascii_alphabetic())
 }
 
-/// Whether a file is another machine's, as in `https://…`, `oci://…` and `git@…`. Compose fetches those.
+/// Returns whether `text` refers to a remote file, such as `https://…`, `oci://…` or `git@…`, which
+/// Docker Compose would download.
 #[must_use]
 pub fn is_elsewhere(text: &str) -> bool {
     !text.starts_with(['/', '.', '~']) && !text.starts_with("service:") && is_remote(text)
 }
 
-/// What an image is built from may be elsewhere (compose build specification, "context").
+/// Returns whether a build context is something other than a local path (Compose Build
+/// Specification, "context").
 pub(crate) fn is_remote(text: &str) -> bool {
     const BEGINNINGS: [&str; 3] = ["service:", "github.com/", "git@"];
     text.contains("://") || BEGINNINGS.iter().any(|beginning| text.starts_with(beginning))

@@ -1,35 +1,37 @@
-//! Command lines as Compose splits them (go-shellwords): quotes and backslashes, nothing else. No shell reads them:
-//! where one would do something else, the line ends.
+//! Splits command strings as Docker Compose does (go-shellwords), interpreting only quotes and
+//! backslashes. No shell is involved, and parsing stops at the first shell operator.
 
-/// What a line says.
+/// A command string split into words.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Line<'a> {
     pub(crate) words: Vec<String>,
-    /// What is left out: all from the first sign on that is a shell's, as in `&& b`. Empty: nothing is.
+    /// Ignored text from the first shell operator onward, such as `&& b`. Empty if there is no
+    /// operator.
     pub(crate) rest: &'a str,
 }
 
-/// Splits a text into words. What stands in `$(…)` or backquotes is of one word, with its spaces.
+/// Splits `text` into words. Spaces inside `$(…)` or backticks do not end a word.
 ///
 /// # Errors
-/// A quote that is not closed, or parentheses without quotes.
+///
+/// Returns an error for an unterminated quote, a trailing backslash or an unquoted parenthesis.
 pub(crate) fn split(text: &str) -> Result<Line<'_>, String> {
     let mut words = Vec::new();
-    // The one at hand, which may be empty.
+    // The current word, which may be empty.
     let mut word: Option<String> = None;
-    // What ends the quoted part at hand.
+    // The character that closes the current quote.
     let mut quote = None;
     let mut chars = text.char_indices();
     let mut rest = "";
     while let Some((at, c)) = chars.next() {
         match (c, quote) {
             ('\\', None | Some('"')) => match chars.next() {
-                // It only continues the line (POSIX, Shell Command Language, 2.2.1).
+                // Line continuation (POSIX, Shell Command Language, 2.2.1).
                 Some((_, '\n')) => {}
                 Some((_, 'n')) => word.get_or_insert_default().push('\n'),
                 Some((_, 't')) => word.get_or_insert_default().push('\t'),
                 Some((_, c)) => word.get_or_insert_default().push(c),
-                None => return Err(format!("{text:?}: a \\ with nothing behind it")),
+                None => return Err(format!("{text:?}: trailing backslash")),
             },
             ('\\', Some('`' | ')')) => {
                 let next = chars.next().map(|(_, next)| next);
@@ -46,7 +48,7 @@ pub(crate) fn split(text: &str) -> Result<Line<'_>, String> {
             }
             (' ' | '\t' | '\n' | '\r', None) => words.extend(word.take()),
             (';' | '&' | '|' | '<' | '>', None) => {
-                // The number before it says what is redirected, as in `2>&1`.
+                // A preceding number is the redirected file descriptor, as in `2>&1`.
                 let is_number = |word: &String| word.chars().all(|c| c.is_ascii_digit());
                 word = word.filter(|word| c != '>' || word.is_empty() || !is_number(word));
                 rest = &text[at..];
@@ -66,14 +68,14 @@ pub(crate) fn split(text: &str) -> Result<Line<'_>, String> {
     }
     if let Some(quote) = quote {
         let begin = if quote == ')' { "$(".to_owned() } else { quote.to_string() };
-        return Err(format!("{text:?}: a {begin} without its end"));
+        return Err(format!("{text:?}: unterminated {begin}"));
     }
     words.extend(word);
     Ok(Line { words, rest })
 }
 
 fn outside(text: &str, sign: char) -> String {
-    format!("{text:?}: a {sign} outside of quotes, which is a shell's")
+    format!("{text:?}: unquoted {sign} is shell syntax; quote it or use sh -c")
 }
 
 #[cfg(test)]
@@ -81,7 +83,7 @@ mod tests {
     use super::split;
 
     #[test]
-    fn words_are_split_as_compose_does() {
+    fn splits_words_like_docker_compose() {
         for (text, words) in [
             ("a b  c", vec!["a", "b", "c"]),
             ("echo 'a b' \"c \\\" d\"", vec!["echo", "a b", "c \" d"]),
@@ -104,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_ends_where_only_a_shell_would_go_on() {
+    fn stops_at_first_shell_operator() {
         for (text, words, rest) in [
             ("a && b 'c", vec!["a"], "&& b 'c"),
             ("a; b", vec!["a"], "; b"),

@@ -1,5 +1,5 @@
-//! What stands above a Dockerfile's first instruction: `# syntax=`, `# escape=` and `# check=` (Dockerfile
-//! reference, "Parser directives").
+//! Parses the `# syntax=`, `# escape=` and `# check=` directives at the top of a Dockerfile
+//! (Dockerfile reference, "Parser directives").
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ pub(crate) struct Directives {
     pub(crate) syntax: Option<String>,
     pub(crate) escape: char,
     pub(crate) checks: Checks,
-    /// Where the rest of the file begins.
+    /// Byte offset of the first line after the directives.
     pub(crate) end: usize,
 }
 
@@ -30,7 +30,7 @@ impl Directives {
             let place = Place::new(source, read.end + (line.len() - line.trim_start().len()));
             read.take(&name, value).map_err(|reason| place.error(reason))?;
             if !seen.insert(name.clone()) {
-                return Err(place.error(format!("# {name}= is there twice")));
+                return Err(place.error(format!("duplicate directive # {name}=")));
             }
             read.end += line.len();
         }
@@ -43,14 +43,17 @@ impl Directives {
             ("escape", "\\") => self.escape = '\\',
             ("escape", "`") => self.escape = '`',
             ("escape", _) => {
-                return Err(format!("{:?} can't be the escape: want \\ or `", shortened(value)));
+                return Err(format!(
+                    "invalid escape character {:?}: expected \\ or `",
+                    shortened(value)
+                ));
             }
             ("check", _) => self.checks = Checks::read(first)?,
             _ if is_dockerfile(first) => self.syntax = Some(first.to_owned()),
             _ => {
                 let first = shortened(first);
                 return Err(format!(
-                    "the syntax {first} is not built here: only docker/dockerfile is"
+                    "unsupported syntax {first}: only docker/dockerfile is supported"
                 ));
             }
         }
@@ -58,13 +61,14 @@ impl Directives {
     }
 }
 
-/// Whether a frontend reads Dockerfiles: `docker/dockerfile:1`, from any registry.
+/// Returns whether `image` is the standard Dockerfile frontend, such as `docker/dockerfile:1`, on
+/// any registry.
 fn is_dockerfile(image: &str) -> bool {
     let name = image.split('@').next().unwrap_or_default().rsplit('/').next().unwrap_or_default();
     matches!(name.split(':').next(), Some("dockerfile" | "dockerfile-upstream"))
 }
 
-/// `NAME = VALUE` after the `#`, if the name is one of a directive.
+/// Parses the text after `#` as `NAME = VALUE`. Returns `None` unless it is a known directive.
 fn directive(comment: &str) -> Option<(String, &str)> {
     let (name, value) = comment.split_once('=')?;
     let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
@@ -72,12 +76,12 @@ fn directive(comment: &str) -> Option<(String, &str)> {
     (known && !value.is_empty()).then_some((name, value))
 }
 
-/// Which rules warn: `skip=RULE,RULE;error=true;experimental=all`.
+/// Lint configuration, such as `skip=RULE,RULE;error=true;experimental=all`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Checks {
     skip: Rules,
     experimental: Rules,
-    /// Warnings are errors.
+    /// Whether warnings are treated as errors.
     pub(crate) error: bool,
 }
 
@@ -113,7 +117,8 @@ impl Checks {
                 _ => {
                     let option = shortened(option);
                     return Err(format!(
-                        "{option:?} is no check: want skip=RULES, experimental=RULES or error=true"
+                        "invalid check option {option:?}: expected skip=RULES, \
+                         experimental=RULES or error=true"
                     ));
                 }
             }
@@ -121,7 +126,8 @@ impl Checks {
         Ok(checks)
     }
 
-    /// Whether a rule warns below some comments, which may have a `check=skip=…` of their own.
+    /// Returns whether `rule` is enabled for an instruction, honoring any `check=skip=…` in the
+    /// `comments` above it.
     pub(crate) fn want(&self, rule: &str, experimental: bool, comments: &[String]) -> bool {
         let own = comments.iter().find_map(|comment| match directive(comment) {
             Some((name, value)) if name == "check" => value.split(' ').next(),

@@ -1,13 +1,13 @@
-//! Wildcards, of shells and of paths. Texts are gone through once with all ways to match side by side, so
-//! that no pattern can make it slow.
+//! Glob matching for shell and path patterns. The matcher simulates an NFA in a single pass, so no
+//! pattern can cause exponential backtracking.
 
 use std::ops::Range;
 
-/// A part of a pattern.
+/// An element of a compiled pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Token {
     Char(char),
-    /// One character, which may be a slash or not.
+    /// Any single character. Matches `/` only if `slash` is set.
     Any {
         slash: bool,
     },
@@ -19,13 +19,14 @@ pub(crate) enum Token {
         negated: bool,
         ranges: Vec<(char, char)>,
     },
-    /// Nothing, or folders with the slash behind them; [`Token::Within`] always follows.
+    /// Zero or more directories, each with its trailing slash. Always followed by
+    /// [`Token::Within`].
     Folders,
-    /// In such folders.
+    /// The state inside a directory sequence started by [`Token::Folders`].
     Within,
 }
 
-/// A pattern of a shell's `${NAME#PATTERN}`: `*`, `?` and `\` before these.
+/// Compiles the pattern of a shell `${NAME#PATTERN}` expansion. Supports `*`, `?` and `\` escapes.
 pub(crate) fn of_shell(pattern: &str) -> Result<Vec<Token>, String> {
     let mut tokens = Vec::new();
     let mut characters = pattern.chars();
@@ -35,7 +36,12 @@ pub(crate) fn of_shell(pattern: &str) -> Result<Vec<Token>, String> {
             '?' => Token::Any { slash: true },
             '\\' => match characters.next() {
                 Some(escaped @ ('*' | '?' | '\\' | '}' | '/')) => Token::Char(escaped),
-                _ => return Err("in a pattern, only * ? \\ / and } come after a \\".to_owned()),
+                _ => {
+                    return Err(
+                        "invalid escape in pattern: \\ must be followed by one of * ? \\ / }"
+                            .to_owned(),
+                    );
+                }
             },
             other => Token::Char(other),
         });
@@ -43,8 +49,8 @@ pub(crate) fn of_shell(pattern: &str) -> Result<Vec<Token>, String> {
     Ok(tokens)
 }
 
-/// A pattern of paths (Go's `path.Match`); `**` goes through folders if it is `deep` (patternmatcher). None
-/// when it is malformed.
+/// Compiles a path pattern (Go's `path.Match`). If `deep` is set, `**` matches across directories
+/// (moby/patternmatcher). Returns `None` if the pattern is malformed.
 pub(crate) fn of_path(pattern: &str, deep: bool) -> Option<Vec<Token>> {
     let mut tokens = Vec::new();
     let mut rest = pattern.chars().peekable();
@@ -91,7 +97,7 @@ fn bound(rest: &mut Characters<'_>) -> Option<char> {
     }
 }
 
-/// All ways to match, each by the token that comes next and where it began.
+/// The active NFA states, indexed by next token. Each holds the offset at which its match started.
 struct Ways<'a> {
     tokens: &'a [Token],
     now: Vec<Option<usize>>,
@@ -108,12 +114,13 @@ impl<'a> Ways<'a> {
         enter(self.tokens, &mut self.now, 0, start);
     }
 
-    /// Where the way began that is at the pattern's end.
+    /// Returns the start offset of the match that has reached the end of the pattern, if any.
     fn arrived(&self) -> Option<usize> {
         self.now[self.tokens.len()]
     }
 
-    /// Goes over a character with the ways that began at `latest` or before; says whether any is left.
+    /// Consumes `character`, advancing the matches that started at or before `latest`. Returns
+    /// whether any state is still active.
     fn step(&mut self, character: char, latest: usize) -> bool {
         self.next.fill(None);
         let mut left = false;
@@ -144,7 +151,8 @@ impl<'a> Ways<'a> {
     }
 }
 
-/// Adds a way, and those that go on from it without a character. Of two at one token the earlier one counts.
+/// Activates state `at` and its epsilon closure. If two matches reach the same state, the earlier
+/// start wins.
 fn enter(tokens: &[Token], ways: &mut [Option<usize>], mut at: usize, start: usize) {
     while ways[at].is_none_or(|known| start < known) {
         ways[at] = Some(start);
@@ -159,27 +167,27 @@ fn enter(tokens: &[Token], ways: &mut [Option<usize>], mut at: usize, start: usi
     }
 }
 
-/// Whether the pattern is all of the text.
+/// Returns whether the pattern matches all of `text`.
 pub(crate) fn matches(tokens: &[Token], text: &str) -> bool {
     let mut ways = Ways::new(tokens);
     ways.begin(0);
     text.chars().all(|character| ways.step(character, 0)) && ways.arrived().is_some()
 }
 
-/// Whether the pattern can be all of something that begins with the text and goes on.
+/// Returns whether the pattern could match a string that starts with `text`.
 pub(crate) fn reaches(tokens: &[Token], text: &str) -> bool {
     let mut ways = Ways::new(tokens);
     ways.begin(0);
     text.chars().all(|character| ways.step(character, 0))
 }
 
-/// The characters of a text, each with where it begins, and its end.
+/// Yields each character with its byte offset, followed by `(text.len(), None)`.
 fn positions(text: &str) -> impl Iterator<Item = (usize, Option<char>)> {
     let characters = text.char_indices().map(|(at, character)| (at, Some(character)));
     characters.chain([(text.len(), None)])
 }
 
-/// Where the shortest or longest beginning ends that the pattern is all of.
+/// Returns the length in bytes of the shortest or longest matching prefix of `text`.
 pub(crate) fn prefix(tokens: &[Token], text: &str, longest: bool) -> Option<usize> {
     let mut ways = Ways::new(tokens);
     ways.begin(0);
@@ -198,7 +206,7 @@ pub(crate) fn prefix(tokens: &[Token], text: &str, longest: bool) -> Option<usiz
     found
 }
 
-/// The first part that the pattern is all of, as long as it can be.
+/// Finds the leftmost-longest match in `text`.
 fn find(tokens: &[Token], text: &str) -> Option<Range<usize>> {
     let mut ways = Ways::new(tokens);
     let mut found: Option<Range<usize>> = None;
@@ -219,8 +227,8 @@ fn find(tokens: &[Token], text: &str) -> Option<Range<usize>> {
     found
 }
 
-/// The text with another one for the first part that the pattern is all of, or for each; none when it grows
-/// beyond a length.
+/// Replaces the first match, or every match if `all` is set. Returns `None` if the result exceeds
+/// `most` bytes.
 pub(crate) fn replace(
     tokens: &[Token],
     text: &str,
@@ -233,7 +241,7 @@ pub(crate) fn replace(
     let mut adjacent = false;
     while let Some(found) = find(tokens, rest) {
         replaced.push_str(&rest[..found.start]);
-        // An empty part right behind another one is none.
+        // Ignore an empty match directly after another match.
         if !(adjacent && found.end == 0) {
             replaced.push_str(with);
         }
@@ -261,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_takes_the_shortest_or_the_longest_beginning() {
+    fn matches_shortest_or_longest_prefix() {
         for (pattern, text, shortest, longest) in [
             ("*x*y", "xxyy", Some(3), Some(4)),
             ("*", "ab", Some(0), Some(2)),
@@ -277,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_replaced_is_the_first_and_longest() {
+    fn replaces_leftmost_longest_match() {
         for (pattern, text, one, all) in [
             ("a*b", "xaabab.ab.", "x-.", "x-."),
             ("?", "ab", "-b", "--"),

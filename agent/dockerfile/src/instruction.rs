@@ -1,4 +1,4 @@
-//! From an instruction's line to what it says (BuildKit's `instructions/parse.go`).
+//! Parses a logical line into an instruction (BuildKit's `instructions/parse.go`).
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::line::{Line, Lines};
 use crate::mount::MountOptions;
 use crate::{Add, Argument, Command, Copy, Files, HealthCheck, Kind, Network, Pair, Run, tokenize};
 
-/// Of one command. Each is held against all others when its container is made.
+/// Maximum number of mounts per RUN. Creating the container compares every pair of mounts.
 const MOST_MOUNTS: usize = 256;
 
-/// All that there are.
+/// The names of all Dockerfile instructions.
 pub(crate) const NAMES: [&str; 18] = [
     "ADD",
     "ARG",
@@ -40,22 +40,22 @@ pub(crate) const NAMES: [&str; 18] = [
     "WORKDIR",
 ];
 
-/// A line's instruction, its options, and the rest.
+/// A line split into its instruction name, flags and arguments.
 pub(crate) struct Statement<'a> {
     line: &'a Line,
-    /// In upper case.
+    /// The instruction name in upper case.
     pub(crate) name: String,
     pub(crate) flags: Flags,
-    /// Without spaces around.
+    /// The trimmed text after the flags.
     pub(crate) rest: &'a str,
-    /// Where the rest begins in the line.
+    /// Byte offset of `rest` in the line.
     at: usize,
     pub(crate) escape: char,
     heredocs: Vec<Heredoc>,
 }
 
 impl<'a> Statement<'a> {
-    /// Reads a line from a byte on, and the heredocs below it.
+    /// Parses `line` from byte offset `from` and consumes its heredocs from `lines`.
     pub(crate) fn read(line: &'a Line, from: usize, lines: &mut Lines) -> Result<Self, Diagnostic> {
         let text = line.text[from..].trim_end();
         let (name, arguments) = tokenize::first(text);
@@ -78,7 +78,9 @@ impl<'a> Statement<'a> {
                 let place = lines.place();
                 let content = lines.heredoc(&marker.name, marker.tabs).ok_or_else(|| {
                     let name = shortened(&marker.name);
-                    line.place(at).error(format!("<<{name} has no line below that is {name} alone"))
+                    line.place(at).error(format!(
+                        "unterminated heredoc <<{name}: expected a line containing only {name}"
+                    ))
                 })?;
                 statement.heredocs.push(Heredoc::new(marker, content, place));
             }
@@ -86,7 +88,7 @@ impl<'a> Statement<'a> {
         Ok(statement)
     }
 
-    /// Where a byte of the rest stands.
+    /// Returns the source location of byte `at` of the arguments.
     pub(crate) fn place(&self, at: usize) -> Place {
         self.line.place(self.at + at)
     }
@@ -99,7 +101,7 @@ impl<'a> Statement<'a> {
         Text::new(raw, self.place(at), self.escape)
     }
 
-    /// The rest, which is one text.
+    /// Returns all argument text as a single required argument.
     fn one(&self) -> Result<Text, Diagnostic> {
         if self.rest.is_empty() {
             return Err(self.error(format!("{} needs an argument", self.name)));
@@ -107,7 +109,7 @@ impl<'a> Statement<'a> {
         Ok(self.text(0, self.rest))
     }
 
-    /// Plain words, or a list in JSON.
+    /// Parses the arguments as a JSON array or as whitespace-separated words.
     fn many(&self) -> Result<Vec<Text>, Diagnostic> {
         let texts: Vec<Text> = match self.list()? {
             Some(list) => list.into_iter().map(|raw| self.text(0, raw)).collect(),
@@ -135,20 +137,20 @@ impl<'a> Statement<'a> {
     }
 }
 
-/// A list of texts in JSON; none if it is anything else.
+/// Parses a JSON array of strings. Returns `None` if `text` is not a JSON array.
 fn list(text: &str) -> Result<Option<Vec<String>>, &'static str> {
     if !is_list(text) {
         return Ok(None);
     }
     let list = serde_json::from_str(text).map(Some);
-    list.map_err(|_| "only texts can be in a list: put quotes around what is none")
+    list.map_err(|_| "a JSON array may contain only strings; put every element in double quotes")
 }
 
 fn is_list(text: &str) -> bool {
     text.starts_with('[') && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
-/// Reads a line, which is no FROM, with the heredocs below it.
+/// Parses any instruction other than FROM, including its heredocs.
 pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, Diagnostic> {
     let mut statement = Statement::read(line, from, lines)?;
     let name = statement.name.clone();
@@ -160,7 +162,7 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
         "ENTRYPOINT" => Kind::Entrypoint(statement.command()?),
         "ENV" => Kind::Env(pairs(&statement)?),
         "EXPOSE" => Kind::Expose(statement.many()?),
-        "FROM" => return Err(line.place(from).error("FROM can be only in Dockerfiles")),
+        "FROM" => return Err(line.place(from).error("FROM is allowed only in Dockerfiles")),
         "HEALTHCHECK" => Kind::HealthCheck(health_check(&mut statement)?),
         "LABEL" => Kind::Label(pairs(&statement)?),
         "MAINTAINER" => Kind::Maintainer(statement.one()?.raw().to_owned()),
@@ -168,7 +170,11 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
         "RUN" => Kind::Run(run(&mut statement)?),
         "SHELL" => match statement.command()? {
             Command::Exec(list) if !list.is_empty() => Kind::Shell(list),
-            _ => return Err(statement.error("want a list, such as SHELL [\"/bin/bash\", \"-c\"]")),
+            _ => {
+                return Err(
+                    statement.error("expected a JSON array, such as SHELL [\"/bin/bash\", \"-c\"]")
+                );
+            }
         },
         "STOPSIGNAL" => Kind::StopSignal(statement.one()?),
         "USER" => Kind::User(statement.one()?),
@@ -176,7 +182,7 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
         "WORKDIR" => Kind::Workdir(statement.one()?),
         _ => {
             let near = did_you_mean(&name, NAMES);
-            let message = format!("there is no instruction {}{near}", shortened(&name));
+            let message = format!("unknown instruction: {}{near}", shortened(&name));
             return Err(line.place(from).error(message));
         }
     };
@@ -184,34 +190,37 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
     Ok(kind)
 }
 
-/// The instruction of an ONBUILD, which must be right now already.
+/// Validates an ONBUILD trigger and returns its source text.
 fn put_off(statement: &Statement<'_>, lines: &mut Lines) -> Result<String, Diagnostic> {
     statement.one()?;
     let (line, at) = (statement.line, statement.at);
     let inner = tokenize::first(statement.rest).0.to_ascii_uppercase();
     if matches!(&inner[..], "ONBUILD" | "FROM" | "MAINTAINER") {
-        return Err(statement.error(format!("{inner} can't be put off by ONBUILD")));
+        return Err(statement.error(format!("{inner} is not allowed as an ONBUILD trigger")));
     }
     let begin = lines.place();
     read(line, at, lines)?;
-    // What it has taken from the lines below are its heredocs.
+    // Any further lines that the parser consumed are the trigger's heredocs.
     let heredocs = begin.text_until(&lines.place());
     Ok(format!("{}\n{heredocs}", statement.rest).trim_end().to_owned())
 }
 
-/// `NAME=VALUE …`, or the older `NAME VALUE` whose value is the rest.
+/// Parses `NAME=VALUE …`, or the legacy `NAME VALUE` form in which the value is the rest of the
+/// line.
 fn pairs(statement: &Statement<'_>) -> Result<Vec<Pair>, Diagnostic> {
     let words = tokenize::quoted(statement.rest, statement.escape);
     let name = &statement.name;
     let Some((_, first)) = words.first() else {
-        return Err(statement.error(format!("{name} needs a NAME=VALUE")));
+        return Err(statement.error(format!("{name} requires at least one NAME=VALUE pair")));
     };
     if !first.contains('=') {
         let (first, at) = tokenize::first(statement.rest);
         let value = &statement.rest[at..];
         if value.is_empty() {
             let first = shortened(first);
-            return Err(statement.error(format!("{name} {first} has no value: want {first}=VALUE")));
+            return Err(
+                statement.error(format!("{name} {first} has no value: expected {first}=VALUE"))
+            );
         }
         let name = statement.text(0, first);
         return Ok(vec![Pair { name, value: statement.text(at, value), legacy: true }]);
@@ -234,10 +243,10 @@ fn pairs(statement: &Statement<'_>) -> Result<Vec<Pair>, Diagnostic> {
 fn arguments(statement: &Statement<'_>) -> Result<Vec<Argument>, Diagnostic> {
     let words = tokenize::quoted(statement.rest, statement.escape);
     if words.is_empty() {
-        return Err(statement.error("ARG needs a NAME or a NAME=DEFAULT"));
+        return Err(statement.error("ARG requires NAME or NAME=DEFAULT"));
     }
     let argument = |(at, word): (usize, String)| match word.split_once('=') {
-        Some(("", _)) => Err(statement.place(at).error("an argument needs a name before the =")),
+        Some(("", _)) => Err(statement.place(at).error("missing ARG name before =")),
         Some((name, default)) => {
             let default = statement.text(at + name.len() + 1, default);
             Ok(Argument { name: name.to_owned(), default: Some(default) })
@@ -261,7 +270,8 @@ fn files(statement: &mut Statement<'_>) -> Result<Files, Diagnostic> {
     let name = &statement.name;
     let mut sources = statement.many()?;
     let destination = sources.pop().filter(|_| !sources.is_empty()).ok_or_else(|| {
-        statement.error(format!("{name} needs a destination behind its source: {name} SOURCE /"))
+        statement
+            .error(format!("{name} needs a destination after the source, such as {name} SOURCE /"))
     })?;
     if !is_list(statement.rest) {
         if Marker::read(destination.raw()).is_some() {
@@ -276,8 +286,8 @@ fn files(statement: &mut Statement<'_>) -> Result<Files, Diagnostic> {
 fn copy(statement: &mut Statement<'_>) -> Result<Copy, Diagnostic> {
     let from = statement.flags.one("from")?;
     if let Some((place, _)) = from.as_ref().filter(|(_, from)| from.contains('$')) {
-        let message =
-            "--from can't have variables: name a stage, FROM IMAGE AS NAME, above the others";
+        let message = "--from does not support variables; define an earlier stage with FROM IMAGE AS NAME \
+             and use its name";
         return Err(place.error(message));
     }
     let parents = statement.flags.switch("parents")?.unwrap_or(false);
@@ -295,7 +305,9 @@ fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
     let escape = statement.escape;
     let mounts = statement.flags.all("mount")?;
     if let Some((place, _)) = mounts.get(MOST_MOUNTS) {
-        return Err(place.error(format!("a command has {MOST_MOUNTS} mounts at the most")));
+        return Err(
+            place.error(format!("too many mounts: RUN supports at most {MOST_MOUNTS} mounts"))
+        );
     }
     let mounts = mounts.into_iter().map(|(place, text)| MountOptions::read(&text, place, escape));
     let mounts = mounts.collect::<Result<_, _>>()?;
@@ -305,7 +317,7 @@ fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
             "default" => Network::Default,
             "none" => Network::None,
             "host" => Network::Host,
-            _ => return Err(place.error("want --network=default, none or host")),
+            _ => return Err(place.error("invalid --network: expected default, none or host")),
         },
     };
     let insecure = match statement.flags.one("security")? {
@@ -313,11 +325,11 @@ fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
         Some((place, mode)) => match &mode[..] {
             "sandbox" => false,
             "insecure" => true,
-            _ => return Err(place.error("want --security=sandbox or insecure")),
+            _ => return Err(place.error("invalid --security: expected sandbox or insecure")),
         },
     };
     if let Some((place, _)) = statement.flags.all("device")?.first() {
-        return Err(place.error("builds have no devices: --device is for `ctl run`"));
+        return Err(place.error("--device is not supported in builds, only by `ctl run`"));
     }
     let command = statement.command()?;
     if command == Command::Exec(Vec::new()) {
@@ -332,7 +344,7 @@ fn health_check(statement: &mut Statement<'_>) -> Result<HealthCheck, Diagnostic
         None => Ok(Duration::ZERO),
         Some((place, text)) => match duration::parse(&text) {
             Ok(time) if time.is_zero() || time >= Duration::from_millis(1) => Ok(time),
-            Ok(_) => Err(place.error(format!("--{name} is less than a millisecond"))),
+            Ok(_) => Err(place.error(format!("--{name} cannot be less than a millisecond"))),
             Err(error) => Err(place.error(format!("--{name}: {error}"))),
         },
     };
@@ -356,7 +368,10 @@ fn health_check(statement: &mut Statement<'_>) -> Result<HealthCheck, Diagnostic
         ("CMD", None) if !command.is_empty() => {
             check.test = Some(Command::Shell(command.to_owned()));
         }
-        _ => return Err(statement.error("want HEALTHCHECK CMD and a command, or HEALTHCHECK NONE")),
+        _ => {
+            return Err(statement
+                .error("expected HEALTHCHECK CMD followed by a command, or HEALTHCHECK NONE"));
+        }
     }
     Ok(check)
 }

@@ -1,4 +1,4 @@
-//! `--mount` of a RUN (Dockerfile reference, "RUN --mount").
+//! Parses and resolves `RUN --mount` flags (Dockerfile reference, "RUN --mount").
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -35,97 +35,98 @@ const KEYS: [&str; 19] = [
     "env",
 ];
 
-/// What a command finds in its folders besides its image. Targets are absolute.
+/// A resolved mount of a RUN instruction. Target paths are absolute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mount {
-    /// A part of the context, a stage or an image.
+    /// A bind mount from the build context, a stage or an image.
     Bind {
-        /// As COPY's; none: the context.
+        /// The source stage, image or named context, as in `COPY --from`. `None` means the build
+        /// context.
         from: Option<String>,
-        /// From its root.
+        /// The absolute path within the source.
         source: String,
-        /// Where it is seen.
+        /// The mount point in the container.
         target: String,
-        /// Writes are possible, and lost.
+        /// Whether writes are allowed. They are discarded after the step.
         writable: bool,
     },
-    /// A folder that stays from build to build.
+    /// A cache directory that persists across builds.
     Cache {
-        /// Caches of the same name are the same.
+        /// The cache ID. Mounts with the same ID share a cache.
         id: String,
-        /// What happens when two commands want it at once.
+        /// How concurrent use of the cache is handled.
         sharing: Sharing,
-        /// What a new one begins with; none: an empty folder.
+        /// The stage, image or context that seeds a new cache. `None` means an empty directory.
         from: Option<String>,
-        /// From its root.
+        /// The absolute path within `from`.
         source: String,
-        /// Where it is seen.
+        /// The mount point in the container.
         target: String,
-        /// Otherwise it is only read.
+        /// Whether the cache is mounted read-write.
         writable: bool,
-        /// Of a new one's folder.
+        /// The owner and mode of a newly created cache directory.
         owner: Owner,
     },
-    /// A folder in memory.
+    /// An in-memory filesystem.
     Tmpfs {
-        /// Where it is seen.
+        /// The mount point in the container.
         target: String,
-        /// In bytes; none: as the host has it.
+        /// The size limit in bytes, or `None` for the host default.
         size: Option<u64>,
     },
-    /// A secret that the build was given.
+    /// A secret passed to the build.
     Secret {
-        /// Its name there.
+        /// The secret ID.
         id: String,
-        /// The build fails without it.
+        /// Whether the build fails if the secret is missing.
         required: bool,
-        /// The file that has it.
+        /// The path at which to mount the secret, if any.
         target: Option<String>,
-        /// The environment's variable that has it.
+        /// The environment variable to set to the secret, if any.
         variable: Option<String>,
-        /// Of the file.
+        /// The owner and mode of the secret file.
         owner: Owner,
     },
-    /// The socket of an ssh agent; SSH_AUTH_SOCK names it.
+    /// An SSH agent socket, exposed through `SSH_AUTH_SOCK`.
     Ssh {
-        /// `default` if it has no name.
+        /// The SSH agent ID, or `default` if none was specified.
         id: String,
-        /// The build fails without it.
+        /// Whether the build fails if the SSH agent is missing.
         required: bool,
-        /// Where the socket is; none: wherever.
+        /// The socket path in the container, or `None` to let the builder choose.
         target: Option<String>,
-        /// Of the socket.
+        /// The owner and mode of the socket.
         owner: Owner,
     },
 }
 
-/// Whose a file is, and who may do what with it.
+/// The ownership and permissions of a mounted file or directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Owner {
-    /// 0 is root.
+    /// The user ID.
     pub uid: u32,
-    /// 0 is root's.
+    /// The group ID.
     pub gid: u32,
-    /// Permissions.
+    /// The permission bits.
     pub mode: u32,
 }
 
-/// What happens when two commands want a cache at once.
+/// How concurrent build steps share a cache mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Sharing {
-    /// Both use it.
+    /// All steps use the cache at the same time.
     #[default]
     Shared,
-    /// The second one gets another.
+    /// A step gets a separate cache if the cache is in use.
     Private,
-    /// The second one waits.
+    /// A step waits until the cache is free.
     Locked,
 }
 
-/// A `--mount` as it is written, before its variables are replaced.
+/// A parsed `--mount` flag before variable expansion.
 #[derive(Debug, Clone)]
 pub struct MountOptions {
-    /// A stage, its number, an image or a named context; none: the context, or nothing.
+    /// The value of `from=`, if set: a stage name or index, an image or a named context.
     pub from: Option<String>,
     options: Vec<(String, Option<String>)>,
     place: Place,
@@ -149,7 +150,7 @@ struct Values {
 }
 
 impl MountOptions {
-    /// Reads `KEY=VALUE,KEY=VALUE`.
+    /// Parses `KEY=VALUE,KEY=VALUE`.
     pub(crate) fn read(text: &str, place: Place, escape: char) -> Result<Self, Diagnostic> {
         let options: Vec<_> = fields(text)
             .into_iter()
@@ -160,24 +161,24 @@ impl MountOptions {
             .collect();
         if let Some((key, _)) = options.iter().find(|(key, _)| !KEYS.contains(&&key[..])) {
             let near = did_you_mean(key, KEYS);
-            return Err(place.error(format!("--mount has no {:?}{near}", shortened(key))));
+            return Err(place.error(format!("unknown --mount option {:?}{near}", shortened(key))));
         }
         let from = options.iter().rev().find(|(key, _)| key == "from");
         let from = from.and_then(|(_, value)| value.clone()).filter(|from| !from.is_empty());
         if from.as_ref().is_some_and(|from| from.contains('$')) {
-            let message = "from= can't have variables: name a stage, FROM IMAGE AS NAME, above the \
-                           others";
+            let message = "from= does not support variables; define an earlier stage with FROM IMAGE AS \
+                 NAME and use its name";
             return Err(place.error(message));
         }
         let read = Self { from, options, place, escape };
-        // What no variable changes is said to be wrong before anything is built.
+        // A mount without variables can be validated before the build starts.
         if !text.contains('$') {
             read.values(&Scope::default())?;
         }
         Ok(read)
     }
 
-    /// The mount with the values of its variables, seen from the working directory.
+    /// Expands variables and resolves the target against the working directory `folder`.
     pub(crate) fn resolve(&self, scope: &Scope, folder: &str) -> Result<Mount, Diagnostic> {
         let values = self.values(scope)?;
         let Values { source, target, writable, .. } = &values;
@@ -189,7 +190,7 @@ impl MountOptions {
             mode: values.mode.unwrap_or(mode),
         };
         let at = || match join(folder, target) {
-            root if root == "/" => Err(self.place.error("a mount needs a target=, other than /")),
+            root if root == "/" => Err(self.place.error("a mount needs a target= other than /")),
             target => Ok(target),
         };
         let named = |name: &str| name.rsplit('/').next().unwrap_or_default().to_owned();
@@ -231,7 +232,7 @@ impl MountOptions {
         })
     }
 
-    /// Names of the variables in it.
+    /// Returns the location of the flag and the names of the variables it references.
     pub(crate) fn variables(&self) -> (&Place, BTreeSet<String>) {
         let values = self.options.iter().filter_map(|(_, value)| value.as_deref());
         let style = Style::new(self.escape);
@@ -266,7 +267,7 @@ impl Values {
             }
             return Ok(());
         };
-        let wrong = |want: &str| format!("{key}={:?} is not {want}", shortened(&value));
+        let wrong = |want: &str| format!("invalid {key}={:?}: expected {want}", shortened(&value));
         let switch = || match &value[..] {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
@@ -301,50 +302,60 @@ impl Values {
             }
             "mode" => {
                 let mode = u32::from_str_radix(&value, 8).ok().filter(|mode| *mode <= 0o7777);
-                self.mode = Some(mode.ok_or_else(|| wrong("octal, such as 0400"))?);
+                self.mode = Some(mode.ok_or_else(|| wrong("an octal mode, such as 0400"))?);
             }
             "uid" => self.uid = Some(number()?),
             "gid" => self.gid = Some(number()?),
             "env" => self.variable = Some(value),
-            // It has no variables: `MountOptions::from` is it.
+            // `from` is not expanded and is already stored in `MountOptions::from`.
             _ => {}
         }
         Ok(())
     }
 
-    /// Why the options are not for such a mount.
+    /// Returns an error message if the options are invalid for the mount type.
     fn misfit(&self, has_from: bool) -> Option<&'static str> {
         let kind = &self.kind[..];
         let secret_or_ssh = matches!(kind, "secret" | "ssh");
         let owned = self.mode.is_some() || self.uid.is_some() || self.gid.is_some();
         let rules = [
-            (self.required.is_some() && !secret_or_ssh, "required is for secret and ssh"),
-            (self.size.is_some() && kind != "tmpfs", "size is for tmpfs"),
-            (self.sharing.is_some() && kind != "cache", "sharing is for cache"),
-            (owned && !secret_or_ssh && kind != "cache", "it has no mode, uid or gid"),
-            (has_from && kind == "secret", "it comes from whoever builds, not from="),
-            (kind == "ssh" && !self.source.is_empty(), "it has no source"),
+            (
+                self.required.is_some() && !secret_or_ssh,
+                "required is only valid for secret and ssh mounts",
+            ),
+            (self.size.is_some() && kind != "tmpfs", "size is only valid for tmpfs mounts"),
+            (self.sharing.is_some() && kind != "cache", "sharing is only valid for cache mounts"),
+            (
+                owned && !secret_or_ssh && kind != "cache",
+                "mode, uid and gid are only valid for cache, secret and ssh mounts",
+            ),
+            (
+                has_from && kind == "secret",
+                "from= is not supported; pass the secret to the build with --secret",
+            ),
+            (kind == "ssh" && !self.source.is_empty(), "source is not supported"),
             (
                 kind == "secret" && !self.source.is_empty() && !self.id.is_empty(),
-                "id and source are the same: one is enough",
+                "id and source are aliases; specify only one",
             ),
             (
                 kind == "secret"
                     && [&self.source, &self.id, &self.target].into_iter().all(String::is_empty),
-                "which secret? It needs an id=",
+                "missing id=",
             ),
         ];
         rules.into_iter().find_map(|(broken, rule)| broken.then_some(rule))
     }
 }
 
-/// Fields between commas; one in double quotes may have commas itself, and `""` for a quote.
+/// Splits `text` as a CSV record. A double-quoted field may contain commas, and `""` for a literal
+/// quote.
 fn fields(text: &str) -> Vec<String> {
     let mut fields = vec![String::new()];
     let mut characters = text.chars().peekable();
     let mut quoted = false;
     while let Some(next) = characters.next() {
-        let field = fields.last_mut().expect("there is always one");
+        let field = fields.last_mut().expect("fields is never empty");
         match next {
             '"' if quoted && characters.next_if_eq(&'"').is_some() => field.push('"'),
             '"' if quoted || field.is_empty() => quoted = !quoted,

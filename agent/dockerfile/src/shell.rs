@@ -1,4 +1,5 @@
-//! Quotes, escapes and variables as BuildKit's shell lexer has them (`frontend/dockerfile/shell/lex.go`).
+//! Shell-style quoting, escaping and variable expansion, compatible with BuildKit
+//! (`frontend/dockerfile/shell/lex.go`).
 
 use std::str::Chars;
 
@@ -6,28 +7,28 @@ use crate::diagnostic::shortened;
 use crate::expansion_limit::Effort;
 use crate::glob;
 
-/// Values grow by what they refer to, up to here.
+/// Maximum size of an expanded word in bytes.
 const LARGEST: usize = 1 << 20;
-/// `${A:-${B:-…}}`
+/// Maximum nesting depth of expansions such as `${A:-${B:-…}}`.
 const DEEPEST: usize = 100;
-/// Characters of a value times those of a pattern to look for in it.
+/// Maximum cost of one pattern match: value length times pattern length.
 const MOST_COMPARED: usize = 1 << 24;
 
-/// What a name stands for; none when it is not set.
+/// A variable lookup function, which returns `None` for unset variables.
 pub(crate) type Lookup<'a> = dyn FnMut(&str) -> Option<String> + 'a;
 
-/// What is done to a text besides replacing its variables.
+/// Options that control how the lexer treats quotes, escapes and unset variables.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Style {
-    /// Takes the meaning from the character behind it.
+    /// The escape character.
     pub(crate) escape: char,
-    /// Quotes mean nothing.
+    /// Treat quotes as ordinary characters.
     pub(crate) ignore_quotes: bool,
-    /// Quotes stay in the result.
+    /// Keep quotes in the output.
     pub(crate) keep_quotes: bool,
-    /// Escapes stay in the result.
+    /// Keep escape characters in the output.
     pub(crate) keep_escapes: bool,
-    /// Variables that are not set stay as they are written.
+    /// Leave references to unset variables unexpanded.
     pub(crate) keep_unset: bool,
 }
 
@@ -43,7 +44,7 @@ impl Style {
     }
 }
 
-/// A text as one word.
+/// Expands `text` without word splitting.
 pub(crate) fn word(
     text: &str,
     style: Style,
@@ -53,7 +54,7 @@ pub(crate) fn word(
     Ok(Lexer::new(text, style, effort, lookup).read(None, false)?.word)
 }
 
-/// A text's words; values are split as well unless they are quoted.
+/// Expands `text` and splits it into words. Unquoted variable values are also split.
 pub(crate) fn words(
     text: &str,
     style: Style,
@@ -73,7 +74,7 @@ struct Output {
 }
 
 impl Output {
-    /// Adds a character that ends a word if it is a space.
+    /// Appends an unquoted character. Whitespace ends the word if splitting is enabled.
     fn plain(&mut self, character: char) {
         if !self.split || !character.is_whitespace() {
             self.word.push(character);
@@ -102,11 +103,11 @@ impl<'a, 'l> Lexer<'a, 'l> {
         Ok(value)
     }
 
-    /// Before a pattern is looked for in a value.
+    /// Charges the cost of matching `pattern` against `value`.
     fn compare(&self, pattern: &[glob::Token], value: &str) -> Result<(), String> {
         match pattern.len().saturating_mul(value.len()) {
             steps @ ..=MOST_COMPARED => self.effort.spend(steps),
-            _ => Err("the pattern and the value are too long to be compared".to_owned()),
+            _ => Err("pattern and value are too long to match".to_owned()),
         }
     }
 
@@ -118,7 +119,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
         self.rest.next()
     }
 
-    /// Up to a character, which is taken, or to the end.
+    /// Reads up to and including `stop`, or to the end of the input if `stop` is `None`.
     fn read(&mut self, stop: Option<char>, split: bool) -> Result<Output, String> {
         let mut output = Output { split, ..Output::default() };
         while let Some(next) = self.peek() {
@@ -149,11 +150,12 @@ impl<'a, 'l> Lexer<'a, 'l> {
         }
         match stop {
             None => Ok(output),
-            Some(stop) => Err(format!("${{ has no {stop} behind it")),
+            Some(stop) => Err(format!("missing closing {stop} after ${{")),
         }
     }
 
-    /// `<`, or `<<` with the spaces behind it, so that a heredoc's name is in the same word.
+    /// Reads `<`, or `<<` with any following whitespace, so that a heredoc delimiter stays in the
+    /// same word.
     fn angle(&mut self) -> String {
         let mut text: String = self.next().into_iter().collect();
         if self.peek() == Some('<') {
@@ -169,7 +171,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
     fn single_quoted(&mut self) -> Result<String, String> {
         self.next();
         let rest = self.rest.as_str();
-        let end = rest.find('\'').ok_or("a ' has no other one behind it")?;
+        let end = rest.find('\'').ok_or("unterminated quote: missing closing '")?;
         self.rest = rest[end + 1..].chars();
         let text = &rest[..end];
         Ok(if self.style.keep_quotes { format!("'{text}'") } else { text.to_owned() })
@@ -179,7 +181,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
         self.next();
         let mut text = String::new();
         loop {
-            match self.peek().ok_or("a \" has no other one behind it")? {
+            match self.peek().ok_or("unterminated quote: missing closing \"")? {
                 '"' => {
                     self.next();
                     return Ok(if self.style.keep_quotes { format!("\"{text}\"") } else { text });
@@ -206,14 +208,14 @@ impl<'a, 'l> Lexer<'a, 'l> {
         }
     }
 
-    /// `$NAME` or `${NAME…}`.
+    /// Expands `$NAME` or `${NAME…}`.
     fn dollar(&mut self) -> Result<String, String> {
         self.next();
         if self.peek() == Some('{') {
             self.next();
             self.depth += 1;
             if self.depth > DEEPEST {
-                return Err(format!("more than {DEEPEST} ${{ are within each other"));
+                return Err(format!("${{…}} is nested more than {DEEPEST} levels deep"));
             }
             let value = self.braces();
             self.depth -= 1;
@@ -230,10 +232,10 @@ impl<'a, 'l> Lexer<'a, 'l> {
 
     fn braces(&mut self) -> Result<String, String> {
         if let Some(next @ ('{' | '}' | ':')) = self.peek() {
-            return Err(format!("${{{next} is no variable: a name comes after ${{"));
+            return Err(format!("bad substitution ${{{next}: expected a variable name after ${{"));
         }
         let name = self.name();
-        let operator = self.next().ok_or("${ has no } behind it")?;
+        let operator = self.next().ok_or("missing closing } after ${")?;
         match operator {
             '}' => match self.value(name)? {
                 None if self.style.keep_unset => Ok(format!("${{{name}}}")),
@@ -244,13 +246,14 @@ impl<'a, 'l> Lexer<'a, 'l> {
             '/' => self.replaced(name),
             ':' => match self.next() {
                 Some(operator @ ('-' | '+' | '?')) => self.alternative(name, operator, true),
-                _ => Err(format!("after ${{{name}: comes -, + or ?")),
+                _ => Err(format!("bad substitution: expected -, + or ? after ${{{name}:")),
             },
-            other => Err(format!("{other:?} can't be in ${{…}} behind a name")),
+            other => Err(format!("unsupported modifier {other:?} in ${{…}}")),
         }
     }
 
-    /// `${NAME-else}`, `${NAME+then}`, `${NAME?why}`; with a colon an empty value is none.
+    /// Expands `${NAME-default}`, `${NAME+alternate}` or `${NAME?message}`. With a colon, an empty
+    /// value counts as unset.
     fn alternative(&mut self, name: &str, operator: char, colon: bool) -> Result<String, String> {
         let word = self.until('}', false)?;
         let value = self.value(name)?;
@@ -267,7 +270,8 @@ impl<'a, 'l> Lexer<'a, 'l> {
         }
     }
 
-    /// `${NAME#beginning}`, `${NAME%end}`; doubled for the longest instead of the shortest.
+    /// Expands `${NAME#prefix}` or `${NAME%suffix}`. A doubled operator removes the longest match
+    /// instead of the shortest.
     fn trimmed(&mut self, name: &str, operator: char) -> Result<String, String> {
         let written = self.until('}', true)?;
         let value = self.value(name)?;
@@ -282,14 +286,14 @@ impl<'a, 'l> Lexer<'a, 'l> {
             let end = glob::prefix(&pattern, &value, longest.is_some()).unwrap_or(0);
             return Ok(value[end..].to_owned());
         }
-        // An end is a beginning seen from behind.
+        // Match the suffix as a prefix of the reversed value.
         pattern.reverse();
         let backwards: String = value.chars().rev().collect();
         let end = glob::prefix(&pattern, &backwards, longest.is_some()).unwrap_or(0);
         Ok(value[..value.len() - end].to_owned())
     }
 
-    /// `${NAME/pattern/text}`; `//` for all parts that the pattern fits.
+    /// Expands `${NAME/pattern/text}`. With `//`, every match is replaced.
     fn replaced(&mut self, name: &str) -> Result<String, String> {
         let all = self.peek() == Some('/');
         if all {
@@ -315,7 +319,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
         Ok(read?.word)
     }
 
-    /// Letters, digits and `_`; or digits alone; or one of the shell's special parameters.
+    /// Reads a variable name: an identifier, a positional parameter or a special parameter.
     fn name(&mut self) -> &'a str {
         let rest = self.rest.as_str();
         let length = |is_part: fn(char) -> bool| {
@@ -332,7 +336,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
 }
 
 fn too_large() -> String {
-    format!("with the values of its variables it is larger than {} MiB", LARGEST >> 20)
+    format!("expanded value is larger than {} MiB", LARGEST >> 20)
 }
 
 #[cfg(test)]

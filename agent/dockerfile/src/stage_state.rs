@@ -1,4 +1,4 @@
-//! What a stage's instructions make of its variables and of its image's settings, one after the other (BuildKit's
+//! Applies a stage's instructions to its variables and image config (BuildKit's
 //! `dockerfile2llb/convert.go`).
 
 use serde_json::{Map, Value, json};
@@ -11,47 +11,51 @@ use crate::path::join;
 use crate::variable_scope::Scope;
 use crate::{Command, HealthCheck, Instruction, Kind, Pair, Run, Stage};
 
-/// How an image's containers are run, in Docker's form: the `config` of its configuration.
+/// The `config` object of a Docker image configuration, which holds the defaults for running
+/// containers.
 pub type RunConfig = Map<String, Value>;
 
-/// What every image has that says nothing else.
+/// The PATH used when the base image sets none.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const SHELL: [&str; 2] = ["/bin/sh", "-c"];
-/// Where BuildKit puts heredocs that are programs.
+/// Directory in which BuildKit mounts executable heredocs.
 const SCRIPTS: &str = "/dev/pipes";
-/// The work of exposing one, in characters: all ports there are can be exposed some thirty times.
+/// Expansion budget charged per exposed port. Allows the full port range to be exposed about 30
+/// times.
 const A_PORT: usize = 32;
 
-/// A stage at one of its instructions.
+/// The variables and image config of a stage at a given instruction.
 #[derive(Debug, Clone)]
 pub struct StageState {
     scope: Scope,
     config: RunConfig,
     author: Option<String>,
-    /// The stage itself has said CMD, so that its ENTRYPOINT leaves it.
+    /// Whether CMD was set in this stage. If so, ENTRYPOINT does not reset it.
     has_command: bool,
 }
 
-/// What a RUN starts.
+/// The process that a RUN instruction starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Process {
     /// The program and its arguments.
     pub args: Vec<String>,
-    /// A file that it needs.
+    /// A script to mount before starting the process.
     pub script: Option<Script>,
 }
 
-/// A heredoc that begins with `#!`: a program for one RUN, which must not stay in the image.
+/// A heredoc that starts with `#!`. It is executed by a single RUN and must not remain in the
+/// image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Script {
-    /// Where it is to be, with mode 0755.
+    /// The path in the container. The file must have mode 0755.
     pub path: String,
-    /// All of it.
+    /// The script contents.
     pub content: String,
 }
 
 impl StageState {
-    /// At the beginning of a stage whose base is an image with such a `config`; that of `scratch` is empty.
+    /// Creates the initial state of a stage from its base image config. Pass an empty config for
+    /// `scratch`.
     #[must_use]
     pub fn new(globals: &Scope, mut config: RunConfig) -> Self {
         if config.is_empty() {
@@ -65,32 +69,36 @@ impl StageState {
         Self::bare(globals, config)
     }
 
-    /// The same, but the `config` stays as it is until an instruction changes it.
+    /// Creates a state from `config` without adding a default PATH or working directory.
     pub(crate) fn bare(globals: &Scope, config: RunConfig) -> Self {
         let scope = globals.of_stage(&texts(&config, "Env"));
         Self { scope, config, author: None, has_command: false }
     }
 
-    /// At the beginning of a stage whose base is the stage that has come this far: it has its arguments, too.
+    /// Creates the initial state of a stage based on this stage. Build arguments are inherited too.
     #[must_use]
     pub fn inherit(&self) -> Self {
         Self { has_command: false, ..self.clone() }
     }
 
-    /// Counts what a stage has begun with, which is its own copy. `further`: bytes that whoever builds keeps with that.
+    /// Charges the stage's inherited state against the build's memory budget. `further` is the
+    /// number of additional bytes that the caller stores with it.
     ///
     /// # Errors
-    /// All stages of the build have too much together.
+    ///
+    /// Returns an error if the budget shared by all stages is exceeded.
     pub fn count(&self, further: usize, place: &Place) -> Result<(), Diagnostic> {
         let config = serde_json::to_string(&self.config).map_or(0, |text| text.len());
         let taken = self.scope.take(self.scope.size() + config + further);
         taken.map_err(|reason| place.error(reason))
     }
 
-    /// Takes the instructions that the base has put off by ONBUILD. They come before the stage's own.
+    /// Removes the base's ONBUILD triggers from the config and parses them. They must run before
+    /// the stage's instructions.
     ///
     /// # Errors
-    /// What is wrong with them.
+    ///
+    /// Returns an error if a trigger is not a valid instruction.
     pub fn take_triggers(&mut self, stage: &Stage) -> Result<Vec<Instruction>, Errors> {
         let triggers = texts(&self.config, "OnBuild");
         self.config.remove("OnBuild");
@@ -98,32 +106,32 @@ impl StageState {
         triggers.iter().map(|trigger| Instruction::alone(&name, trigger)).collect()
     }
 
-    /// The variables.
+    /// Returns the current variables.
     #[must_use]
     pub fn scope(&self) -> &Scope {
         &self.scope
     }
 
-    /// How the image is run.
+    /// Returns the current image config.
     #[must_use]
     pub fn config(&self) -> &RunConfig {
         &self.config
     }
 
-    /// By MAINTAINER: the `author` of the image's configuration.
+    /// Returns the image author set by MAINTAINER.
     #[must_use]
     pub fn author(&self) -> Option<&str> {
         self.author.as_deref()
     }
 
-    /// Where commands run and relative paths begin.
+    /// Returns the working directory, which defaults to `/`.
     #[must_use]
     pub fn working_dir(&self) -> &str {
         let folder = self.config.get("WorkingDir").and_then(Value::as_str).unwrap_or_default();
         if folder.is_empty() { "/" } else { folder }
     }
 
-    /// What a RUN starts here.
+    /// Returns the process to start for `run`, using the current SHELL.
     #[must_use]
     pub fn process(&self, run: &Run) -> Process {
         let line = match &run.command {
@@ -132,7 +140,7 @@ impl StageState {
         };
         let line = match &run.heredocs[..] {
             [] => line.clone(),
-            // The heredoc is all that there is to run, so it needs no shell that knows them.
+            // A lone heredoc is the script itself, so the shell does not need heredoc support.
             [heredoc] if Marker::read(line).is_some() => {
                 let content = heredoc.content();
                 if content.starts_with("#!") {
@@ -150,19 +158,21 @@ impl StageState {
         Process { args: self.in_shell(&line), script: None }
     }
 
-    /// What a RUN finds besides the image.
+    /// Resolves the mounts of `run`.
     ///
     /// # Errors
-    /// A `--mount` that is wrong with the values of its variables.
+    ///
+    /// Returns an error if a `--mount` is invalid after variable expansion.
     pub fn mounts(&self, run: &Run) -> Result<Vec<Mount>, Diagnostic> {
         let folder = self.working_dir();
         run.mounts.iter().map(|mount| mount.resolve(&self.scope, folder)).collect()
     }
 
-    /// Follows an instruction. RUN, COPY and ADD change neither variables nor settings.
+    /// Applies an instruction to the variables and image config. RUN, COPY and ADD change neither.
     ///
     /// # Errors
-    /// What is wrong with it, now that its variables have values.
+    ///
+    /// Returns an error if variable expansion fails or produces an invalid value.
     pub fn apply(&mut self, instruction: &Instruction) -> Result<(), Diagnostic> {
         let (scope, config) = (&self.scope, &mut self.config);
         match &instruction.kind {
@@ -180,7 +190,7 @@ impl StageState {
             Kind::Entrypoint(command) => {
                 let command = self.command(command);
                 self.set_list("Entrypoint", command);
-                // The base's command was for the base's entrypoint.
+                // An inherited CMD was meant for the inherited entrypoint, so reset it.
                 if !self.has_command {
                     self.config.remove("Cmd");
                 }
@@ -196,7 +206,10 @@ impl StageState {
                     for ports in text.words(scope)? {
                         let ports = exposed_ports(&ports).ok_or_else(|| {
                             let want = "PORT[/tcp|udp|sctp], such as 8080/tcp";
-                            text.place().error(format!("{:?} is not {want}", shortened(&ports)))
+                            text.place().error(format!(
+                                "invalid port {:?}: expected {want}",
+                                shortened(&ports)
+                            ))
                         })?;
                         let spent = scope.spend(ports.len() * A_PORT);
                         spent.map_err(|reason| text.place().error(reason))?;
@@ -218,7 +231,10 @@ impl StageState {
             Kind::StopSignal(text) => {
                 let name = text.expand(scope)?;
                 if shoal_proto::spec::signal::parse(&name).is_none() {
-                    let message = format!("{:?} is no signal, such as SIGINT", shortened(&name));
+                    let message = format!(
+                        "invalid signal {:?}: expected a signal such as SIGINT",
+                        shortened(&name)
+                    );
                     return Err(text.place().error(message));
                 }
                 set(config, "StopSignal", name);
@@ -228,7 +244,7 @@ impl StageState {
                 for text in paths {
                     let path = text.expand(scope)?;
                     if path.trim().is_empty() {
-                        return Err(text.place().error("a volume needs a path"));
+                        return Err(text.place().error("VOLUME path must not be empty"));
                     }
                     object(config, "Volumes").insert(path, json!({}));
                 }
@@ -250,7 +266,7 @@ impl StageState {
             let rest = entry.as_str().and_then(|entry| entry.strip_prefix(&name[..]));
             rest.is_some_and(|rest| rest.starts_with('='))
         };
-        // What the scope doesn't know is not in the list either.
+        // A variable that is not in scope cannot be in `Env`, so skip the search.
         let old = self.scope.get(&name).and_then(|_| all.iter_mut().find(is_it));
         let entry = format!("{name}={value}").into();
         match old {
@@ -261,7 +277,7 @@ impl StageState {
         Ok(())
     }
 
-    /// An empty list is as good as none.
+    /// Sets a list in the config, or removes the key if `list` is empty.
     fn set_list(&mut self, name: &str, list: Vec<String>) {
         if list.is_empty() {
             self.config.remove(name);
@@ -287,12 +303,13 @@ impl StageState {
     }
 }
 
-/// Both sides with the values that variables have before the instruction.
+/// Expands keys and values using the variables as they were before the instruction.
 fn expanded(pairs: &[Pair], scope: &Scope) -> Result<Vec<(String, String)>, Diagnostic> {
     pairs.iter().map(|pair| Ok((pair.name.expand(scope)?, pair.value.expand(scope)?))).collect()
 }
 
-/// Times are in nanoseconds; what is zero is left out.
+/// Converts a health check to image config JSON. Durations are in nanoseconds, and zero values are
+/// omitted.
 fn health_check(check: &HealthCheck) -> Value {
     let test = match &check.test {
         None => vec!["NONE".to_owned()],
@@ -319,7 +336,7 @@ fn set(config: &mut RunConfig, name: &str, value: impl Into<Value>) {
     config.insert(name.to_owned(), value.into());
 }
 
-/// A list of texts; empty when there is none.
+/// Returns the string array stored under `name`, or an empty list if it is absent.
 pub(crate) fn texts(config: &RunConfig, name: &str) -> Vec<String> {
     let list = config.get(name).and_then(Value::as_array);
     list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
@@ -332,7 +349,7 @@ fn list<'a>(config: &'a mut RunConfig, name: &str) -> &'a mut Vec<Value> {
     }
     match value {
         Value::Array(list) => list,
-        _ => unreachable!("it has just been made one"),
+        _ => unreachable!("value was just initialized"),
     }
 }
 
@@ -343,7 +360,7 @@ fn object<'a>(config: &'a mut RunConfig, name: &str) -> &'a mut Map<String, Valu
     }
     match value {
         Value::Object(object) => object,
-        _ => unreachable!("it has just been made one"),
+        _ => unreachable!("value was just initialized"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The values of variables at an instruction (Dockerfile reference, "ARG", "ENV").
+//! Tracks the variables visible to an instruction (Dockerfile reference, "ARG", "ENV").
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,37 +9,38 @@ use crate::expansion_limit::Effort;
 use crate::shell::{self, Style};
 use crate::{Argument, Instruction, Kind};
 
-/// Bytes that variables, and what is made of them, may take in all stages of a build together. A line can make a
-/// megabyte of one word, and a stage begins with a copy of all that its base has.
+/// Maximum total bytes of variables and expanded values across all stages. The limit is needed
+/// because one word can expand to 1 MiB and each stage copies the state of its base.
 const ROOM: usize = 32 << 20;
-/// What a variable takes besides its name and its value.
+/// Estimated overhead per variable in bytes, excluding its name and value.
 const ENTRY: usize = 64;
 
-/// Arguments that need no ARG, in any case: commands get them, and no image or cache keeps them.
+/// Predefined proxy arguments, matched case-insensitively. RUN receives them without an ARG, and
+/// they are not recorded in the image or the cache.
 const PROXIES: [&str; 5] = ["http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy"];
 
-/// The variables at one point of a Dockerfile: those of ENV and ARG, of which the later one counts, as in
+/// The ENV and ARG variables at one point in a Dockerfile. The latest assignment wins, as in
 /// BuildKit.
 #[derive(Debug, Clone, Default)]
 pub struct Scope {
     variables: BTreeMap<String, String>,
-    /// By ARG, with a value or without.
+    /// Names declared by ARG, with or without a value.
     declared: BTreeSet<String>,
     outside: Arc<Outside>,
 }
 
-/// What an ARG may get its value from.
+/// Argument values and limits shared by all scopes of a build.
 #[derive(Debug, Clone, Default)]
 struct Outside {
-    /// `--build-arg`
+    /// Values passed with `--build-arg`.
     given: BTreeMap<String, String>,
-    /// Platforms, and ARG above the first FROM.
+    /// The predefined platform arguments and the ARGs before the first FROM.
     globals: BTreeMap<String, String>,
     room: Room,
     effort: Effort,
 }
 
-/// What is left of [`ROOM`]. Clones share it.
+/// The unused part of [`ROOM`]. Clones share the counter.
 #[derive(Debug, Clone)]
 struct Room(Arc<AtomicUsize>);
 
@@ -50,7 +51,7 @@ impl Default for Room {
 }
 
 impl Scope {
-    /// Above the first FROM: only what everybody has.
+    /// Creates the scope at the top of the file, which contains only the predefined arguments.
     pub(crate) fn above(
         given: &BTreeMap<String, String>,
         everybody: BTreeMap<String, String>,
@@ -64,14 +65,14 @@ impl Scope {
         Self { variables, declared: BTreeSet::new(), outside: Arc::new(outside) }
     }
 
-    /// The same for stages: what it has is what their ARGs may ask for.
+    /// Makes the current variables the global arguments that stages can import with ARG.
     pub(crate) fn global(mut self) -> Self {
         let globals = self.variables.clone();
         self.outside = Arc::new(Outside { globals, ..Outside::clone(&self.outside) });
         self
     }
 
-    /// A stage's, which begins with its base's environment, `NAME=VALUE`.
+    /// Creates a stage scope from the base image's `NAME=VALUE` environment entries.
     pub(crate) fn of_stage(&self, environment: &[String]) -> Self {
         let pairs = environment.iter().map(|entry| entry.split_once('=').unwrap_or((entry, "")));
         Self {
@@ -81,20 +82,21 @@ impl Scope {
         }
     }
 
-    /// A variable's value; none when it is not set.
+    /// Returns the value of a variable, or `None` if it is unset.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.variables.get(name).map(String::as_str)
     }
 
-    /// What a RUN gets as its environment, `NAME=VALUE` in the order of the names; [`Scope::proxies`] comes on top.
+    /// Returns the environment for RUN as `NAME=VALUE` entries sorted by name. The caller must add
+    /// [`Scope::proxies`].
     #[must_use]
     pub fn environment(&self) -> Vec<String> {
         self.variables.iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
-    /// Proxies that the build was given, for the environment of a RUN, in both cases. They change no result, so
-    /// they don't belong to a step's key.
+    /// Returns the proxy build arguments as environment entries for RUN, in both upper and lower
+    /// case. They must not be part of a step's cache key.
     #[must_use]
     pub fn proxies(&self) -> Vec<String> {
         let is_proxy = |name: &str| PROXIES.iter().any(|proxy| name.eq_ignore_ascii_case(proxy));
@@ -108,8 +110,8 @@ impl Scope {
         unset.map(|(name, value)| format!("{name}={value}")).collect()
     }
 
-    /// The variables that an instruction depends on, with their values, for a step's key: those that it names, and
-    /// for RUN all, as its command sees them all.
+    /// Returns the variables that belong in the cache key of `instruction`: all variables for RUN,
+    /// and only the referenced variables otherwise.
     #[must_use]
     pub fn used(&self, instruction: &Instruction) -> BTreeMap<String, String> {
         if matches!(instruction.kind, Kind::Run(_)) {
@@ -119,12 +121,12 @@ impl Scope {
         names.filter_map(|name| Some((name.clone(), self.get(&name)?.to_owned()))).collect()
     }
 
-    /// Whether somebody has said that there is such a variable, if only without a value.
+    /// Returns whether the variable is set or has been declared without a value.
     pub(crate) fn knows(&self, name: &str) -> bool {
         self.variables.contains_key(name) || self.declared.contains(name)
     }
 
-    /// Names of all variables that have a value.
+    /// Returns the names of all variables that have a value.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.variables.keys().map(String::as_str)
     }
@@ -133,7 +135,8 @@ impl Scope {
         self.variables.insert(name, value);
     }
 
-    /// ARG: the value that the build was given, else the default, else the one above the first FROM.
+    /// Declares an ARG. Its value comes from `--build-arg`, its default or the global ARG, in that
+    /// order.
     pub(crate) fn declare(&mut self, argument: &Argument, place: &Place) -> Result<(), Diagnostic> {
         let name = &argument.name;
         let value = match (self.outside.given.get(name), &argument.default) {
@@ -153,39 +156,39 @@ impl Scope {
         move |name: &str| self.get(name).map(str::to_owned)
     }
 
-    /// A text with the values of its variables, as one word.
+    /// Expands `text` without word splitting.
     pub(crate) fn word(&self, text: &str, style: Style) -> Result<String, String> {
         let mut word = shell::word(text, style, &self.outside.effort, &mut self.lookup())?;
-        // It has grown piece by piece, and may be kept.
+        // The string may be stored, so release its spare capacity.
         word.shrink_to_fit();
         self.take(word.len())?;
         Ok(word)
     }
 
-    /// The same, split into words.
+    /// Expands `text` and splits the result into words.
     pub(crate) fn words(&self, text: &str, style: Style) -> Result<Vec<String>, String> {
         let words = shell::words(text, style, &self.outside.effort, &mut self.lookup())?;
         self.take(words.iter().map(String::len).sum())?;
         Ok(words)
     }
 
-    /// Counts work that is about to be done, as that of reading so many characters.
+    /// Charges upcoming work, measured in characters, against the expansion budget.
     pub(crate) fn spend(&self, characters: usize) -> Result<(), String> {
         self.outside.effort.spend(characters)
     }
 
-    /// Counts what is kept of a stage.
+    /// Charges `bytes` against the memory budget shared by all stages.
     pub(crate) fn take(&self, bytes: usize) -> Result<(), String> {
         let left = &self.outside.room.0;
         let take = |left: usize| left.checked_sub(bytes);
         let taken = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
         taken.map(drop).map_err(|_| {
             let most = ROOM >> 20;
-            format!("the variables and settings of all stages are larger than {most} MiB together")
+            format!("the variables and settings of all stages are larger than {most} MiB in total")
         })
     }
 
-    /// Bytes that its variables take, roughly.
+    /// Returns the approximate memory used by the variables, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.variables.iter().map(|(name, value)| name.len() + value.len() + ENTRY).sum()
     }

@@ -1,4 +1,4 @@
-//! What the container is made of.
+//! Converts service attributes to a `ContainerSpec`.
 
 use std::net::IpAddr;
 
@@ -72,7 +72,7 @@ fn hostname(text: &str) -> Result<String, String> {
     match text.len() <= LONGEST || template::is_meant(text) {
         true => Ok(text.to_owned()),
         false => {
-            Err(format!("it has {} bytes; a host's name has {LONGEST} at the most", text.len()))
+            Err(format!("the hostname is {} bytes long; the maximum is {LONGEST}", text.len()))
         }
     }
 }
@@ -80,7 +80,9 @@ fn hostname(text: &str) -> Result<String, String> {
 fn stop_signal(text: &str) -> Result<String, String> {
     match text.is_empty() || signal::parse(text).is_some() {
         true => Ok(text.to_owned()),
-        false => Err(format!("{text:?} is no signal; want a name such as SIGTERM, or a number")),
+        false => {
+            Err(format!("invalid signal {text:?}: expected a name such as SIGTERM, or a number"))
+        }
     }
 }
 
@@ -89,7 +91,8 @@ pub(super) fn words(section: &mut Section<'_>, key: &str) -> Option<Vec<String>>
     Some(node.as_list().iter().filter_map(Node::as_text).map(str::to_owned).collect())
 }
 
-/// A name alone is not set, even if the image sets it.
+/// Converts `environment:` to `NAME=VALUE` strings. A bare `NAME` unsets the variable, even if the
+/// image sets it.
 pub(super) fn environment(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
     let path = section.at("environment");
     let mut set = Vec::new();
@@ -97,7 +100,7 @@ pub(super) fn environment(section: &mut Section<'_>, log: &mut Log) -> Vec<Strin
         let name = &key.name;
         match value {
             _ if name.is_empty() => {
-                log.error(key.place, format!("{path}: a variable without a name"));
+                log.error(key.place, format!("{path}: variable name is empty"));
             }
             Some(value) => set.push(format!("{name}={value}")),
             None => set.push(name.clone()),
@@ -125,7 +128,8 @@ pub(crate) fn ulimits(section: &mut Section<'_>, log: &mut Log) -> Vec<Ulimit> {
     read
 }
 
-/// `NAME=ADDRESS`. `host-gateway` is the node, whose address the container's own node knows.
+/// Converts `extra_hosts:` to `NAME=ADDRESS` strings. `host-gateway` is resolved later by the
+/// container's node.
 pub(crate) fn extra_hosts(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
     let path = section.at("extra_hosts");
     let mut hosts = Vec::new();
@@ -139,10 +143,10 @@ pub(crate) fn extra_hosts(section: &mut Section<'_>, log: &mut Log) -> Vec<Strin
         }
         match address.parse::<IpAddr>() {
             Ok(address) => hosts.push(format!("{name}={address}")),
-            Err(_) => log.error(item.place, format!("{path}: {address:?} is not an address")),
+            Err(_) => log.error(item.place, format!("{path}: invalid IP address {address:?}")),
         }
     }
-    // As they are printed: what is read of that asks for the same.
+    // Sort as in the printed config, so that loading that output yields the same spec.
     hosts.sort();
     hosts
 }

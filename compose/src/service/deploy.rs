@@ -1,4 +1,4 @@
-//! `deploy:`
+//! Converts the `deploy:` section of a service.
 
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{EndpointMode, Resources, RestartCondition, ServiceSpec, TaskSpec};
@@ -8,7 +8,7 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 use crate::stack::Names;
 
-/// All but how many tasks there are.
+/// Converts all `deploy:` attributes except the mode and replica count.
 pub(super) fn read(
     names: &Names<'_>,
     mut deploy: Section<'_>,
@@ -20,7 +20,7 @@ pub(super) fn read(
     let mode = deploy.parsed("endpoint_mode", log, |text| match text {
         "vip" => Ok(EndpointMode::Vip),
         "dnsrr" => Ok(EndpointMode::Dnsrr),
-        other => Err(format!("{other:?} is no mode; want vip or dnsrr")),
+        other => Err(format!("invalid endpoint mode {other:?}: expected vip or dnsrr")),
     });
     spec.set_endpoint_mode(mode.unwrap_or(EndpointMode::Vip));
     if let Some(mut resources) = deploy.part("resources") {
@@ -59,10 +59,10 @@ pub(super) fn read(
 
 fn priority(text: &str) -> Result<i32, String> {
     let (least, most) = (i32::MIN, i32::MAX);
-    text.parse().map_err(|_| format!("{text:?} is not a whole number from {least} to {most}"))
+    text.parse().map_err(|_| format!("{text:?} is not an integer from {least} to {most}"))
 }
 
-/// Those that are not 0, which says nothing.
+/// Copies the CPU, memory and PID values into `amounts`. Zero means unset and is skipped.
 fn amounts(mut section: Section<'_>, amounts: &mut Resources, log: &mut Log) {
     let said = |amount: Option<i64>| amount.filter(|amount| *amount > 0);
     if let Some(cpus) = said(section.parsed("cpus", log, cpus)) {
@@ -81,12 +81,13 @@ fn restart(mut section: Section<'_>, task: &mut TaskSpec, is_job: bool, log: &mu
     let policy = task.restart.get_or_insert_default();
     let condition = section.parsed("condition", log, |text| match text {
         "any" | "always" | "unless-stopped" if is_job => Err(format!(
-            "{text}: a job's task that has ended well is not started again; want on-failure or none"
+            "{text} is not valid for a job, whose tasks never restart after succeeding; use \
+             on-failure or none"
         )),
         "any" | "always" | "unless-stopped" => Ok(RestartCondition::Any),
         "on-failure" => Ok(RestartCondition::OnFailure),
         "none" | "no" => Ok(RestartCondition::None),
-        other => Err(format!("{other:?} is no condition; want any, on-failure or none")),
+        other => Err(format!("invalid condition {other:?}: expected any, on-failure or none")),
     });
     if let Some(condition) = condition {
         policy.set_condition(condition);
@@ -99,15 +100,15 @@ fn restart(mut section: Section<'_>, task: &mut TaskSpec, is_job: bool, log: &mu
     section.finish(log);
 }
 
-/// `0.5` CPUs in billionths.
+/// Parses a CPU count such as `0.5` into nano-CPUs.
 pub(super) fn cpus(text: &str) -> Result<i64, String> {
     match text.parse::<f64>() {
         Ok(cpus) if (0.0..=100_000.0).contains(&cpus) => Ok((cpus * 1e9).round() as i64),
-        _ => Err(format!("{text:?} is not a number of CPUs such as 0.5")),
+        _ => Err(format!("invalid CPU count {text:?}: expected a number such as 0.5")),
     }
 }
 
-/// Below 0 is as much as there is.
+/// Parses a byte count. Negative values mean unlimited and become 0.
 pub(crate) fn bytes(text: &str) -> Result<i64, String> {
     whole::<i64>(text).map(|bytes| bytes.max(0))
 }

@@ -1,4 +1,4 @@
-//! How a service's image comes to the nodes.
+//! Converts a service's image pull policy.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::mapping_reader::Section;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Of the task; the name itself is its container's. What `build:` says, the stack's part for it reads.
+/// Sets the task's pull policy. The image name and `build:` are converted separately.
 pub(super) fn read(service: &mut Section<'_>, task: &mut TaskSpec, log: &mut Log) {
     let is_built = service.has("build");
     service.ignore(&["build"]);
@@ -28,7 +28,8 @@ pub(super) fn read(service: &mut Section<'_>, task: &mut TaskSpec, log: &mut Log
     task.pull_after = after.filter(|_| policy == PullPolicy::Always);
 }
 
-/// Whether there is such a policy. What goes with it is for the service to say.
+/// Validates a pull policy name. Requirements on related attributes are checked when the service is
+/// converted.
 pub(crate) fn check_policy(text: &str) -> Result<(), String> {
     match text {
         "build" | "if_not_present" | "refresh" => Ok(()),
@@ -36,7 +37,7 @@ pub(crate) fn check_policy(text: &str) -> Result<(), String> {
     }
 }
 
-/// With how old what is there may be.
+/// Parses a pull policy and returns it with the maximum age of a cached image, if any.
 fn policy(
     text: &str,
     after: Option<ProtoDuration>,
@@ -47,17 +48,18 @@ fn policy(
         "never" => Ok((PullPolicy::Never, None)),
         "missing" => Ok((PullPolicy::Missing, None)),
         "refresh" if after.is_none() => {
-            Err("refresh goes with pull_refresh_after, as in 24h".to_owned())
+            Err("refresh requires pull_refresh_after, such as 24h".to_owned())
         }
         "refresh" => Ok((PullPolicy::Always, after)),
         "daily" => every(DAY),
         "weekly" => every(7 * DAY),
-        "build" => Err("there is no build: beside it".to_owned()),
+        "build" => Err("the build policy requires a build: section".to_owned()),
         _ => match text.strip_prefix("every_").map(duration::parse) {
             Some(Ok(time)) => every(time),
             Some(Err(error)) => Err(error.to_string()),
             None => Err(format!(
-                "{text:?} is unknown; want always, missing, never, daily, weekly or every_12h"
+                "invalid value {text:?}: expected always, missing, never, daily, weekly or \
+                 every_12h"
             )),
         },
     }
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_says_how_old_an_image_may_be() {
+    fn policy_determines_max_image_age() {
         let hours = |hours: u64| Some(proto_duration(Duration::from_secs(hours * 3600)));
         for (text, expected) in [
             ("always", (PullPolicy::Always, None)),

@@ -1,4 +1,4 @@
-//! Limits that stand outside `deploy`, which goes before them where both say the same.
+//! Converts service-level resource limits. Their equivalents under `deploy` take precedence.
 
 use shoal_proto::v1::{BlockIo, ContainerLimits, DeviceLimit, TaskSpec};
 
@@ -9,11 +9,11 @@ use crate::tree::Place;
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> ContainerLimits {
     for key in ["cpu_count", "cpu_percent"] {
-        service.idle(key, "it is for containers of Windows; want cpus", log);
+        service.idle(key, "it applies only to Windows containers; use cpus instead", log);
     }
     for key in ["cpu_rt_runtime", "cpu_rt_period"] {
-        let rule =
-            "no node shares out real time; want ulimits: {rtprio: 99} and cap_add: [SYS_NICE]";
+        let rule = "real-time CPU budgets are not supported; use ulimits: {rtprio: 99} and cap_add: \
+             [SYS_NICE]";
         service.refuse(key, rule, log);
     }
     let (quota, quota_at) = (service.place_of("cpu_quota"), service.at("cpu_quota"));
@@ -36,25 +36,25 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> ContainerLimits 
         block_io: service.part("blkio_config").map(|section| block_io(section, log)),
     };
     if let Some(place) = quota.filter(|_| limits.cpu_quota > 0 && limits.nano_cpus > 0) {
-        log.error(place, format!("{quota_at}: cpus says the same; leave one of the two out"));
+        log.error(place, format!("{quota_at}: cannot be combined with cpus; remove one of them"));
     }
     limits
 }
 
-/// -1 is as much as there is.
+/// Parses `memswap_limit`, where -1 means unlimited.
 fn swap(text: &str) -> Result<i64, String> {
     whole::<i64>(text).map(|bytes| bytes.max(-1))
 }
 
-/// Memory and swap together are limited by the memory's own limit too, wherever that stands.
+/// Validates `memswap_limit` against the memory limit from `mem_limit` or `deploy`.
 pub(super) fn check_swap(place: Place, path: &str, task: &TaskSpec, log: &mut Log) {
     let limits = task.container.as_ref().and_then(|container| container.limits.as_ref());
     let Some(limits) = limits.filter(|limits| limits.memory_swap_bytes > 0) else { return };
     if limits.memory_bytes == 0 {
-        let rule = "is of memory and swap together, and needs mem_limit for the memory alone";
+        let rule = "limits memory plus swap and requires mem_limit to be set";
         log.error(place, format!("{path}: {rule}"));
     } else if limits.memory_swap_bytes < limits.memory_bytes {
-        let rule = "is of memory and swap together, and can't be below the memory's limit";
+        let rule = "limits memory plus swap and cannot be less than the memory limit";
         log.error(place, format!("{path}: {rule}"));
     }
 }
@@ -76,7 +76,7 @@ fn block_io(mut section: Section<'_>, log: &mut Log) -> BlockIo {
 fn weight(text: &str) -> Result<u32, String> {
     match whole::<u32>(text) {
         Ok(weight @ (0 | 10..=1000)) => Ok(weight),
-        _ => Err(format!("{text:?} is not a weight from 10 to 1000")),
+        _ => Err(format!("invalid weight {text:?}: expected 10 to 1000")),
     }
 }
 
@@ -87,7 +87,7 @@ fn devices(section: &mut Section<'_>, key: &str, log: &mut Log) -> Vec<DeviceLim
         let mut section = Section::of(&path, item);
         let device = section.parsed("path", log, |text| match text.starts_with('/') {
             true => Ok(text.to_owned()),
-            false => Err(format!("{text:?} is no device; want a path such as /dev/sda")),
+            false => Err(format!("invalid device {text:?}: expected a path such as /dev/sda")),
         });
         let rate = match key {
             "weight_device" => section.parsed("weight", log, weight).map(u64::from),

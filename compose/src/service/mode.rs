@@ -1,4 +1,4 @@
-//! How many tasks a service has: `scale`, `deploy.mode` and what goes with it.
+//! Converts the service mode and replica count: `scale`, `deploy.mode` and related attributes.
 
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{GlobalJobMode, GlobalMode, ReplicatedJobMode, ReplicatedMode, ServiceMode};
@@ -7,7 +7,7 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 use crate::tree::Place;
 
-/// `deploy.mode`.
+/// A value of `deploy.mode`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Replicated,
@@ -31,20 +31,20 @@ impl Kind {
     fn parse(text: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|kind| kind.name() == text).ok_or_else(|| {
             let all = "replicated, global, replicated-job or global-job";
-            format!("{text:?} is no mode; want {all}")
+            format!("invalid mode {text:?}: expected {all}")
         })
     }
 }
 
-/// A number and where it stands.
+/// A count with its attribute path and source location.
 struct Number {
     path: String,
     place: Place,
     value: u64,
 }
 
-/// Takes the keys that say how many tasks there are, and looks whether they fit together.
-/// `deploy.replicas` goes before `scale`.
+/// Converts the mode and replica attributes and checks that they are consistent. `deploy.replicas`
+/// overrides `scale`.
 pub(super) fn read(
     service: &mut Section<'_>,
     deploy: Option<&mut Section<'_>>,
@@ -66,7 +66,8 @@ pub(super) fn read(
         check(kind, &replicas, concurrent.as_ref(), log);
         if let (Some(place), Kind::Replicated | Kind::Global) = (schedule, kind) {
             let path = service.at("x-shoal-schedule");
-            let rule = "only a job has a schedule; want mode replicated-job or global-job, not";
+            let rule =
+                "only jobs can have a schedule; use mode replicated-job or global-job instead of";
             log.error(place, format!("{path}: {rule} {}", kind.name()));
         }
     }
@@ -94,16 +95,19 @@ fn check(kind: Kind, replicas: &[Number], concurrent: Option<&Number>, log: &mut
         log.error(number.place, format!("{}: {rule}", number.path));
     };
     if let Kind::Global | Kind::GlobalJob = kind {
-        let rule = format!("mode {} has one task on each node; leave it out", kind.name());
+        let rule = format!(
+            "cannot be set in mode {}, which runs one task per node; remove it",
+            kind.name()
+        );
         replicas.iter().for_each(|number| refuse(number, &rule));
     }
     if let (Some(number), Kind::ReplicatedJob) = (replicas.last(), kind)
         && number.value == 0
     {
-        refuse(number, "a job with 0 tasks has nothing to do; want 1 or more");
+        refuse(number, "a job must have at least 1 task");
     }
     if let (Some(number), false) = (concurrent, kind == Kind::ReplicatedJob) {
-        let rule = format!("only mode replicated-job has it, not {}", kind.name());
+        let rule = format!("requires mode replicated-job, not {}", kind.name());
         refuse(number, &rule);
     }
 }

@@ -1,4 +1,4 @@
-//! `networks:` of a service.
+//! Converts a service's `networks:` and `network_mode:`.
 
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,7 +11,7 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 use crate::stack::{Names, ranges};
 
-/// What belongs to a network, with whether a service without one can have it all the same.
+/// Network-related attributes, and whether each still applies with `network_mode` `host` or `none`.
 const OF_NETWORKS: [(&str, bool); 7] = [
     ("ports", false),
     ("links", false),
@@ -22,7 +22,7 @@ const OF_NETWORKS: [(&str, bool); 7] = [
     ("dns_search", true),
 ];
 
-/// Warns of what does nothing where the service has no network of its own: it is for whoever has that.
+/// Warns about attributes that have no effect in the given network mode.
 pub(super) fn check_mode(service: &Section<'_>, mode: &str, log: &mut Log) {
     let is_others = mode.starts_with("service:") || mode.starts_with("container:");
     if !is_others && !["host", "none"].contains(&mode) {
@@ -36,7 +36,7 @@ pub(super) fn check_mode(service: &Section<'_>, mode: &str, log: &mut Log) {
     }
 }
 
-/// `network_mode:`; empty where the service is on networks.
+/// Converts `network_mode:`. Returns an empty string if the service attaches to networks instead.
 pub(super) fn mode(
     names: &Names<'_>,
     name: &str,
@@ -45,30 +45,30 @@ pub(super) fn mode(
 ) -> String {
     let own = ["host", "none", "bridge", "default"];
     let mode = match namespace::read(names, name, service, "network_mode", &own, log) {
-        // Docker's own one, where nobody has a name: the stack's does as much and more.
+        // Use the stack's default network, which offers everything Docker's default bridge does,
+        // plus DNS.
         mode if ["bridge", "default"].contains(&mode.as_str()) => String::new(),
         mode => mode,
     };
     if !mode.is_empty() {
         service.ignore(&["networks"]);
-        let rule =
-            "the service has no interface of its own with network_mode; leave one of the two out";
+        let rule = "cannot be combined with network_mode; remove one of them";
         service.refuse("mac_address", rule, log);
     }
     mode
 }
 
-/// Compose takes a name that DNS can't hold (RFC 1035, 2.3.4), and nobody finds the service by it.
+/// Warns about a name that Docker Compose accepts but that is invalid in DNS (RFC 1035, 2.3.4).
 fn check_name(name: &str, (place, path): (crate::tree::Place, &str), log: &mut Log) {
     let is_label = |label: &str| label.len() <= 63 && !label.contains(char::is_whitespace);
     if name.len() > 253 || !name.split('.').all(is_label) {
-        let rule = "between its dots a name has 63 letters at the most, and no space";
-        log.warn(place, format!("{path}: nobody can look {name:?} up: {rule}"));
+        let rule = "DNS labels are limited to 63 characters and cannot contain spaces";
+        log.warn(place, format!("{path}: {name:?} will not resolve: {rule}"));
     }
 }
 
-/// In the order in which the container gets its interfaces. The service is called by its own name there,
-/// and by its container's.
+/// Returns the service's network attachments in interface order, with the service and container
+/// names as aliases.
 pub(super) fn read(
     names: &Names<'_>,
     (name, container_name): (&str, &str),
@@ -102,7 +102,7 @@ pub(super) fn read(
             }
         }
     }
-    // The highest first, others as they stand.
+    // Highest priority first; ties keep file order.
     read.sort_by_key(|(priority, _)| Reverse(*priority));
     let mut read: Vec<_> = read.into_iter().map(|(_, attached)| attached).collect();
     if let (Some(mac), Some(first)) = (own_mac, read.first_mut()) {
@@ -118,7 +118,7 @@ fn mac_address(text: &str) -> Result<String, String> {
     mac::parse(text).map(mac::text)
 }
 
-/// What is said of the interface itself; none when nothing is.
+/// Converts the interface options of an attachment. Returns `None` if none are set.
 fn interface_of(section: &mut Section<'_>, log: &mut Log) -> Option<InterfaceSpec> {
     let mut interface = InterfaceSpec {
         mac_address: section.parsed("mac_address", log, mac_address).unwrap_or_default(),
@@ -131,7 +131,7 @@ fn interface_of(section: &mut Section<'_>, log: &mut Log) -> Option<InterfaceSpe
         let text = item.as_text().unwrap_or_default();
         match text.parse::<IpAddr>() {
             Ok(address) => interface.link_local.push(address.to_string()),
-            Err(_) => log.error(item.place, format!("{path}: {text:?} is not an address")),
+            Err(_) => log.error(item.place, format!("{path}: invalid IP address {text:?}")),
         }
     }
     let path = section.at("driver_opts");
@@ -144,8 +144,8 @@ fn interface_of(section: &mut Section<'_>, log: &mut Log) -> Option<InterfaceSpe
     (interface != InterfaceSpec::default()).then_some(interface)
 }
 
-/// `ipv4_address` and `ipv6_address`, which goes with it, or says which that is where it is not given. What can't be
-/// told from the file the managers look at.
+/// Converts `ipv4_address` and `ipv6_address`. An IPv6 address on its own must map to an address in
+/// the IPv4 subnet. The managers perform the checks that need cluster state.
 fn addresses(
     network: Option<&NetworkSpec>,
     section: &mut Section<'_>,
@@ -155,7 +155,7 @@ fn addresses(
     let is_alone = !section.has("ipv4_address");
     let can_be = |address: IpAddr| match network {
         Some(network) => host_address::check(network, address).map_err(|error| error.to_string()),
-        // It was made elsewhere.
+        // The network is external, so its subnets are unknown.
         None => Ok(()),
     };
     let first = section.parsed("ipv4_address", log, |text| {
@@ -169,8 +169,8 @@ fn addresses(
         can_be(address.into())?;
         match network.and_then(ranges).filter(|_| is_alone) {
             Some((subnet, subnet6)) if dual_stack::first(subnet, subnet6, address).is_none() => {
-                let rule = "give the container an ipv4_address too";
-                Err(format!("{address} goes with no address of {subnet}; {rule}"))
+                let rule = "set ipv4_address as well";
+                Err(format!("{address} does not map to an IPv4 address in {subnet}; {rule}"))
             }
             _ => Ok(address),
         }
@@ -187,7 +187,7 @@ mod tests {
     use crate::{LoadOptions, SourceFile, load_stack};
 
     #[test]
-    fn what_a_service_without_a_network_of_its_own_can_not_have_is_warned_of() {
+    fn warns_about_attributes_ignored_by_network_mode() {
         let warned = |mode: &str| {
             let text = format!(
                 "services:\n  vpn: {{image: a}}\n  web:\n    image: a\n    network_mode: {mode}\n    \

@@ -1,4 +1,4 @@
-//! `deploy.placement` and `platform`: where tasks may be.
+//! Converts `deploy.placement` and `platform`, which restrict where tasks run.
 
 use shoal_proto::v1::{Affinity, Placement, PlacementStrategy, Platform};
 
@@ -6,7 +6,7 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 use crate::stack::Names;
 
-/// None when nothing is said.
+/// Converts `deploy.placement`. Returns `None` if nothing is set.
 pub(super) fn read(
     names: &Names<'_>,
     deploy: &mut Section<'_>,
@@ -31,7 +31,7 @@ pub(super) fn read(
     (placement != Placement::default()).then_some(placement)
 }
 
-/// `[{spread: node.labels.zone}]`
+/// Converts preferences such as `[{spread: node.labels.zone}]`.
 fn preferences(placement: &mut Section<'_>, log: &mut Log) -> Vec<String> {
     let path = placement.at("preferences");
     let items = placement.items("preferences").iter();
@@ -56,24 +56,27 @@ fn affinities(
     read.collect()
 }
 
-/// The full name: one that is not of this file is another's, as it stands.
+/// Returns a service's cluster-wide name. A name that this project does not define is used
+/// unchanged.
 fn service(names: &Names<'_>, name: &str) -> Result<String, &'static str> {
     match name {
-        "" => Err("want the name of a service"),
+        "" => Err("expected a service name"),
         name if names.has_service(name) => Ok(names.full(name)),
         name => Ok(name.to_owned()),
     }
 }
 
-/// What nodes share; the managers look at the rest of it.
+/// Checks the prefix of a topology key. The managers validate the rest.
 fn topology(text: &str) -> Result<String, String> {
     if text.starts_with("node.") || text.starts_with("engine.labels.") {
         return Ok(text.to_owned());
     }
-    Err(format!("{text:?} is nothing that nodes share; want one such as node.labels.zone"))
+    Err(format!(
+        "invalid topology key {text:?}: expected a node attribute such as node.labels.zone"
+    ))
 }
 
-/// `OS[/ARCHITECTURE[/VARIANT]]` (compose specification, "platform").
+/// Parses `OS[/ARCHITECTURE[/VARIANT]]` (Compose Specification, "platform").
 pub(crate) fn platform(text: &str) -> Result<Platform, String> {
     let is_word = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric());
     if is_word(text) {
@@ -88,7 +91,7 @@ mod tests {
     use super::platform;
 
     #[test]
-    fn platforms_have_their_usual_names() {
+    fn normalizes_platform_names() {
         for (text, expected) in [
             ("Linux", "linux"),
             ("linux/arm64/v8", "linux/arm64"),

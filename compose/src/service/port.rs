@@ -1,4 +1,4 @@
-//! `ports:` of a service.
+//! Converts a service's `ports:`.
 
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
@@ -11,7 +11,7 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Vec<PortSpec> {
     let mut ports = Vec::new();
     for item in service.items("ports") {
         let Some(port) = one(Section::of(&path, item), log) else { continue };
-        // What a range stands for is far more than what is written.
+        // A range expands to many ports, so charge them against the size limit.
         let others = (port.published_to - port.published_from) as usize;
         if others == 0 || log.admit(item.place, others * WEIGHT).is_some() {
             ports.extend(port.each());
@@ -20,7 +20,7 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Vec<PortSpec> {
     ports
 }
 
-/// Of a port in its long form, in nodes.
+/// Number of tree nodes in a long-syntax port.
 const WEIGHT: usize = 9;
 
 fn one(mut section: Section<'_>, log: &mut Log) -> Option<PortSpec> {
@@ -41,10 +41,10 @@ fn one(mut section: Section<'_>, log: &mut Log) -> Option<PortSpec> {
     let mode = section.parsed("mode", log, |text| match text {
         "ingress" => Ok(PublishMode::Ingress),
         "host" => Ok(PublishMode::Host),
-        other => Err(format!("{other:?} is no mode; want ingress or host")),
+        other => Err(format!("invalid mode {other:?}: expected ingress or host")),
     });
     let proxy_protocol = proxy_protocol(&mut section, protocol, log);
-    // It says something to people.
+    // `app_protocol` is informational only.
     section.ignore(&["app_protocol"]);
     section.finish(log);
     let (from, to) = published.unwrap_or(0..=0).into_inner();
@@ -64,7 +64,7 @@ fn one(mut section: Section<'_>, log: &mut Log) -> Option<PortSpec> {
     Some(port)
 }
 
-/// Whether connections begin with the client's address.
+/// Returns whether the port uses the PROXY protocol, which requires TCP.
 fn proxy_protocol(
     section: &mut Section<'_>,
     protocol: Option<PortProtocol>,
@@ -76,12 +76,12 @@ fn proxy_protocol(
     if let (true, Some(place), Some(protocol)) = (is_wanted, place, protocol)
         && protocol != PortProtocol::Tcp
     {
-        log.error(place, format!("{path}: is for tcp alone, and the port is of {protocol}"));
+        log.error(place, format!("{path}: requires tcp, but the port uses {protocol}"));
     }
     is_wanted
 }
 
-/// Whether a text may stand in `expose:`: `PORT[-PORT][/PROTOCOL]`.
+/// Validates an `expose:` entry: `PORT[-PORT][/PROTOCOL]`.
 pub(super) fn exposed(text: &str) -> Result<(), String> {
     let ports = match text.split_once('/') {
         Some((ports, name)) => {
@@ -98,7 +98,7 @@ mod tests {
     use super::exposed;
 
     #[test]
-    fn only_ports_and_ranges_of_ports_are_exposed() {
+    fn expose_accepts_only_ports_and_ranges() {
         for text in ["80", "9000-9002", "53/udp"] {
             assert_eq!(exposed(text), Ok(()), "{text}");
         }

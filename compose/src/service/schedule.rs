@@ -1,5 +1,5 @@
-//! `x-shoal-schedule:`, when a job is run again. The managers read the line as cron has it; here is
-//! seen whether it is one.
+//! Converts `x-shoal-schedule:`. Only the shape of the cron expression is checked here; the
+//! managers parse it.
 
 use shoal_proto::v1::{ConcurrencyPolicy, Schedule};
 
@@ -31,11 +31,11 @@ fn cron(text: &str) -> Result<String, String> {
     match fields[..] {
         [name] if NAMES.contains(&name) => Ok(name.to_owned()),
         [name] if name.starts_with('@') => {
-            Err(format!("{name:?} is no time; want one of {}", NAMES.join(", ")))
+            Err(format!("unknown schedule {name:?}; valid values: {}", NAMES.join(", ")))
         }
         [_, _, _, _, _] => Ok(fields.join(" ")),
         _ => {
-            let rule = "want five fields (minute, hour, day, month, weekday) or a name such as";
+            let rule = "expected five fields (minute, hour, day, month, weekday) or a name such as";
             Err(format!("{text:?} has {} fields; {rule} @daily", fields.len()))
         }
     }

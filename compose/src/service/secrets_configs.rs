@@ -1,4 +1,4 @@
-//! `secrets:` and `configs:` of a service.
+//! Converts a service's `secrets:` and `configs:` references.
 
 use shoal_proto::v1::{PayloadKind, PayloadReference};
 
@@ -23,7 +23,7 @@ pub(super) fn read(
             };
             let own = place(&reference);
             if read.iter().any(|other| place(other) == own) {
-                log.error(item.place, format!("{path}: {own:?} is there twice"));
+                log.error(item.place, format!("{path}: duplicate target {own:?}"));
                 continue;
             }
             read.push(reference);
@@ -43,16 +43,18 @@ fn one(
     if has_variable {
         for key in ["target", "uid", "gid", "mode"] {
             if let Some(place) = section.place_of(key) {
-                let rule = "a variable has none; leave it out, or x-shoal-env";
+                let rule = "cannot be combined with x-shoal-env; remove one of them";
                 log.error(place, format!("{}: {rule}", section.at(key)));
             }
         }
         section.ignore(&["target"]);
     }
     let variable = section.parsed("x-shoal-env", log, |text| match text {
-        _ if kind == PayloadKind::Secret => Err("only a config can be a variable".to_owned()),
-        "" => Err("want the name of a variable".to_owned()),
-        text if text.contains('=') => Err(format!("{text:?} is no name of a variable")),
+        _ if kind == PayloadKind::Secret => {
+            Err("only configs can be exposed as environment variables".to_owned())
+        }
+        "" => Err("expected a variable name".to_owned()),
+        text if text.contains('=') => Err(format!("invalid variable name {text:?}")),
         text => Ok(text.to_owned()),
     });
     let has_target = section.has("target");
@@ -61,7 +63,7 @@ fn one(
     let gid = section.parsed("gid", log, whole::<u32>);
     let mode = section.parsed("mode", log, |text| match u32::from_str_radix(text, 8) {
         Ok(mode @ 1..=0o7777) => Ok(mode),
-        _ => Err(format!("{text:?} is not a file's mode; want octal digits such as 0440")),
+        _ => Err(format!("invalid file mode {text:?}: expected octal digits such as 0440")),
     });
     section.finish(log);
     let source = source?;
@@ -86,7 +88,7 @@ fn one(
     Some(reference)
 }
 
-/// Where a path that is not absolute is.
+/// Returns the base directory for relative targets.
 fn folder(kind: PayloadKind) -> &'static str {
     match kind {
         PayloadKind::Secret => "/run/secrets",
@@ -94,12 +96,14 @@ fn folder(kind: PayloadKind) -> &'static str {
     }
 }
 
-/// The absolute path of the file.
+/// Resolves a target to an absolute file path in the container.
 fn target(kind: PayloadKind, text: &str) -> Result<String, String> {
     let folder = if text.starts_with('/') { "" } else { folder(kind) };
     let parts: Vec<&str> = text.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     if parts.is_empty() || parts.contains(&"..") || text.ends_with('/') {
-        return Err(format!("{text:?} is not the path of a file, without .. in it"));
+        return Err(format!(
+            "invalid target {text:?}: expected a file path that does not contain \"..\""
+        ));
     }
     Ok(format!("{folder}/{}", parts.join("/")))
 }

@@ -1,4 +1,4 @@
-//! `deploy.update_config` and `deploy.rollback_config`: how tasks are replaced.
+//! Converts `deploy.update_config` and `deploy.rollback_config`.
 
 use shoal_proto::v1::{UpdateConfig, UpdateFailureAction, UpdateOrder};
 
@@ -8,7 +8,7 @@ use crate::mapping_reader::{Section, whole};
 pub(super) const UPDATE: &str = "update_config";
 pub(super) const ROLLBACK: &str = "rollback_config";
 
-/// None when nothing is said.
+/// Converts the update or rollback configuration in `key`. Returns `None` if nothing is set.
 pub(super) fn read(deploy: &mut Section<'_>, key: &str, log: &mut Log) -> Option<UpdateConfig> {
     let mut section = deploy.part(key)?;
     let mut config = UpdateConfig {
@@ -23,11 +23,11 @@ pub(super) fn read(deploy: &mut Section<'_>, key: &str, log: &mut Log) -> Option
         "pause" => Ok(UpdateFailureAction::Pause),
         "continue" => Ok(UpdateFailureAction::Continue),
         "rollback" if key == UPDATE => Ok(UpdateFailureAction::Rollback),
-        "rollback" => Err("a rollback can't be rolled back; want pause or continue".to_owned()),
+        "rollback" => Err("a rollback cannot be rolled back; use pause or continue".to_owned()),
         other if key == UPDATE => {
-            Err(format!("{other:?} is no failure action; want pause, continue or rollback"))
+            Err(format!("invalid failure action {other:?}: expected pause, continue or rollback"))
         }
-        other => Err(format!("{other:?} is no failure action; want pause or continue")),
+        other => Err(format!("invalid failure action {other:?}: expected pause or continue")),
     });
     config.set_failure_action(action.unwrap_or(UpdateFailureAction::Pause));
     config.set_order(match section.text("order").as_deref() {
@@ -41,6 +41,6 @@ pub(super) fn read(deploy: &mut Section<'_>, key: &str, log: &mut Log) -> Option
 fn ratio(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok(ratio),
-        _ => Err(format!("{text:?} is not a number from 0 to 1 such as 0.2")),
+        _ => Err(format!("invalid ratio {text:?}: expected a number from 0 to 1, such as 0.2")),
     }
 }

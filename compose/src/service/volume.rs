@@ -1,4 +1,4 @@
-//! `volumes:` and `tmpfs:` of a service.
+//! Converts a service's `volumes:` and `tmpfs:` to mounts.
 
 use shoal_proto::v1::{Mount, MountType};
 
@@ -33,7 +33,7 @@ fn check(path: &str, place: Place, mount: &Mount, log: &mut Log) {
     }
 }
 
-/// `TARGET[:OPTIONS]`
+/// Parses a `tmpfs:` entry: `TARGET[:OPTIONS]`.
 fn tmpfs(path: &str, place: Place, entry: &str, log: &mut Log) -> Mount {
     let (target, options) = entry.split_once(':').unwrap_or((entry, ""));
     let mut mount = Mount { target: target.to_owned(), ..Mount::default() };
@@ -46,16 +46,19 @@ fn tmpfs(path: &str, place: Place, entry: &str, log: &mut Log) -> Mount {
     mount
 }
 
-/// However many slashes there are: two in front are for shells of Windows.
+/// Returns whether `source` is the Docker socket. Repeated slashes, as in the `//var/run` form for
+/// Windows shells, are ignored.
 fn is_dockers_socket(source: &str) -> bool {
     ["/var/run/docker.sock", "/run/docker.sock"].contains(&path::clean(source).as_str())
 }
 
-/// A path in a volume or image.
+/// Validates a subpath within a volume or image.
 fn part(text: &str) -> Result<String, String> {
     let mut parts = text.split('/').filter(|part| !matches!(*part, "" | "."));
     match text.starts_with('/') || parts.any(|part| part == "..") {
-        true => Err(format!("{text:?} is no path in it; want one like a/b, without ..")),
+        true => Err(format!(
+            "invalid subpath {text:?}: expected a relative path such as a/b, without \"..\""
+        )),
         false => Ok(text.to_owned()),
     }
 }
@@ -66,16 +69,20 @@ fn one(names: &Names<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mou
         "bind" => Ok(MountType::Bind),
         "tmpfs" => Ok(MountType::Tmpfs),
         "image" => Ok(MountType::Image),
-        other => Err(format!("{other:?} can't be mounted; want volume, bind, tmpfs or image")),
+        other => {
+            Err(format!("unsupported mount type {other:?}: expected volume, bind, tmpfs or image"))
+        }
     });
     let place = section.place_of("source").unwrap_or(section.place());
     let source = section.text("source").unwrap_or_default();
     if kind == Some(MountType::Bind) && is_dockers_socket(&source) {
-        let rule = "is Docker's socket, and nobody here speaks its API yet; leave the mount out";
+        let rule =
+            "is the Docker socket, and the Docker API is not supported yet; remove the mount";
         log.error(place, format!("{}: {source} {rule}", section.path()));
     }
     if kind == Some(MountType::Bind) && path::is_windows(&source) {
-        let rule = "is a path of Windows; want one of the nodes, or ./FOLDER beside the file";
+        let rule =
+            "is a Windows path; use a path on the node, or ./DIR relative to the compose file";
         log.error(place, format!("{}: {source} {rule}", section.path()));
     }
     let mut mount = Mount {
@@ -87,9 +94,13 @@ fn one(names: &Names<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mou
         Some(MountType::Bind) => mount.source = source,
         Some(MountType::Image) => {
             if source.is_empty() {
-                log.error(section.place(), format!("{}: it names no image", section.path()));
+                log.error(
+                    section.place(),
+                    format!("{}: an image mount requires a source image", section.path()),
+                );
             }
-            // Whatever is asked for, as in Docker: others run from the same files.
+            // Image mounts are always read-only, as in Docker, because other containers use the
+            // same files.
             (mount.source, mount.read_only) = (source, true);
         }
         Some(MountType::Volume) => {
@@ -109,10 +120,10 @@ fn one(names: &Names<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mou
         let recursive = bind.parsed("recursive", log, |text| match text {
             "enabled" | "readonly" => Ok(""),
             "disabled" | "writable" => Ok(if text == "disabled" { "disabled" } else { "writable" }),
-            _ => Err("want enabled, disabled, writable or readonly"),
+            _ => Err("expected enabled, disabled, writable or readonly"),
         });
         recursive.unwrap_or_default().clone_into(&mut mount.recursive);
-        // Folders are not labelled for SELinux, nor are containers.
+        // Neither directories nor containers get SELinux labels.
         bind.ignore(&["selinux"]);
         bind.finish(log);
     }
@@ -144,7 +155,7 @@ fn one(names: &Names<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mou
         }
         tmpfs.finish(log);
     }
-    // It is for machines that share a folder with the host.
+    // `consistency` only applies to VMs that share a directory with the host.
     section.ignore(&["consistency"]);
     section.finish(log);
     mount.set_type(kind?);

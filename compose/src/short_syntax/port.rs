@@ -1,4 +1,4 @@
-//! `[[IP:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges.
+//! Parses the short port syntax, `[[IP:]PUBLISHED:]TARGET[/PROTOCOL]`, including ranges.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use crate::normalize::Reader;
 use crate::tree::{Node, Value};
 
-/// A short form may stand for several ports.
+/// Expands short-syntax ports to one long-syntax entry per target port.
 pub(crate) fn ports(reader: &mut Reader<'_>, node: &mut Node) {
     let Value::List(items) = &mut node.value else { return };
     let mut ports = Vec::with_capacity(items.len());
@@ -19,7 +19,7 @@ pub(crate) fn ports(reader: &mut Reader<'_>, node: &mut Node) {
             }
         };
         match Ports::parse(text) {
-            // What a range stands for is far more than what is written.
+            // A range expands to many ports, so charge them against the size limit.
             Ok(read) => {
                 if reader.log.admit(item.place, read.weight()).is_some() {
                     ports.extend(read.each().map(|port| Node::map(item.place, port)));
@@ -31,7 +31,7 @@ pub(crate) fn ports(reader: &mut Reader<'_>, node: &mut Node) {
     node.value = Value::List(ports);
 }
 
-/// Ports that are the same would be published twice.
+/// Returns a port's merge key, which prevents publishing the same port twice.
 pub(crate) fn port_key(port: &Node) -> String {
     let text = |name, usual| port.text_of(name).unwrap_or(usual);
     let (host, published) = (text("host_ip", "0.0.0.0"), text("published", ""));
@@ -40,10 +40,10 @@ pub(crate) fn port_key(port: &Node) -> String {
 
 type Port = Vec<(String, Value)>;
 
-/// What a short form says.
+/// A parsed short-syntax port mapping.
 struct Ports {
     host_ip: String,
-    /// None: whichever is free.
+    /// Published ports, or `None` to use any free port.
     published: Option<RangeInclusive<u32>>,
     targets: RangeInclusive<u32>,
     protocol: &'static str,
@@ -83,7 +83,7 @@ impl Ports {
         }
     }
 
-    /// Of all of them in the long form, with its names and values.
+    /// Returns the number of keys and values that the expanded ports occupy.
     fn weight(&self) -> usize {
         let given = [!self.host_ip.is_empty(), self.published.is_some()].map(usize::from);
         length(&self.targets) * (1 + 2 * (3 + given.iter().sum::<usize>()))
@@ -103,7 +103,7 @@ impl Ports {
     fn published(&self, target: u32) -> String {
         match &self.published {
             None => String::new(),
-            // One of them is picked.
+            // One port is later chosen from the range.
             Some(several) if length(several) > length(&self.targets) => {
                 format!("{}-{}", several.start(), several.end())
             }
@@ -116,20 +116,21 @@ fn length(range: &RangeInclusive<u32>) -> usize {
     (range.end() - range.start()) as usize + 1
 }
 
-/// In its shortest form, so that the same address is the same text.
+/// Parses an IP address and returns its canonical form, so that addresses can be compared as
+/// strings.
 pub(crate) fn address(text: &str) -> Result<String, String> {
     match text.parse::<IpAddr>() {
         Ok(address) => Ok(address.to_string()),
-        Err(_) => Err(format!("{text:?} is not an address")),
+        Err(_) => Err(format!("invalid IP address {text:?}")),
     }
 }
 
 pub(crate) fn protocol(text: &str) -> Result<&'static str, String> {
     let known = ["tcp", "udp", "sctp"].into_iter().find(|known| known.eq_ignore_ascii_case(text));
-    known.ok_or_else(|| format!("{text:?} is no protocol; want tcp, udp or sctp"))
+    known.ok_or_else(|| format!("invalid protocol {text:?}: expected tcp, udp or sctp"))
 }
 
-/// `PORT[-PORT]`, from `least` on.
+/// Parses `PORT[-PORT]`, accepting ports from `least` to 65535.
 pub(crate) fn range(text: &str, least: u32) -> Result<RangeInclusive<u32>, String> {
     let number = |text: &str| match text.parse::<u32>() {
         Ok(port) if (least..=65535).contains(&port) => Ok(port),
@@ -140,7 +141,7 @@ pub(crate) fn range(text: &str, least: u32) -> Result<RangeInclusive<u32>, Strin
         None => (number(text)?, number(text)?),
     };
     if first > last {
-        return Err(format!("the range {text} goes down"));
+        return Err(format!("invalid range {text}: the start is greater than the end"));
     }
     Ok(first..=last)
 }
@@ -151,7 +152,7 @@ mod tests {
     use crate::tree::{Node, Place};
 
     #[test]
-    fn short_forms_mean_what_they_do_in_compose() {
+    fn short_syntax_matches_docker_compose() {
         for (text, expected) in [
             ("80", vec!["0.0.0.0::80/tcp"]),
             ("8080:80", vec!["0.0.0.0:8080:80/tcp"]),
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn rejects_invalid_short_syntax() {
         for text in ["", "0", "70000", "a:b", "80/x", "1-2:3-5", "9-8", "nowhere:1:2", "[::1:1:2"] {
             assert!(Ports::parse(text).is_err(), "{text}");
         }

@@ -1,10 +1,10 @@
-//! `[SOURCE:]TARGET[:OPTIONS]`, and the paths of the long form.
+//! Expands the short mount syntax, `[SOURCE:]TARGET[:OPTIONS]`, and resolves mount paths.
 
 use crate::normalize::Reader;
 use crate::path;
 use crate::tree::{Map, Node, Origin, Place, Value};
 
-/// A mount of a service, with absolute paths.
+/// Expands a service's mount to long syntax and makes a bind source absolute.
 pub(crate) fn volume(reader: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(text) = &node.value {
         match short(text) {
@@ -42,18 +42,18 @@ fn source(reader: &mut Reader<'_>, place: Place, entries: &mut Map) {
             }
         }
         None => reader.below("source", |reader| {
-            reader.refuse(place, "is missing; a bind mount needs a path of the host");
+            reader.refuse(place, "is missing; a bind mount needs a host path");
         }),
     }
 }
 
-/// A path in the source begins so; everything else names a volume.
+/// Returns whether a mount source is a host path rather than a volume name.
 fn is_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~']) || path::is_windows(source)
 }
 
-/// Bytes of the drive that a path of Windows begins with. `C:/a` is one only where another path follows: in `v:/a`
-/// there is a volume.
+/// Returns the length of a leading Windows drive prefix, or 0. `C:/a` counts only if another path
+/// follows, because `v:/a` mounts the volume `v`.
 fn drive(text: &str) -> usize {
     let leads = |rest: &[u8]| rest.windows(2).any(|pair| pair == b":/");
     match text.as_bytes() {
@@ -63,7 +63,7 @@ fn drive(text: &str) -> usize {
     }
 }
 
-/// The parts between colons, but for the one after a drive of Windows.
+/// Splits at colons, except after a Windows drive letter.
 fn split(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut rest = text;
@@ -86,7 +86,7 @@ fn short(text: &str) -> Result<Vec<(String, Value)>, String> {
         [source, target, options] if !source.is_empty() && !target.is_empty() => {
             (source, target, options)
         }
-        _ => return Err(" is not [SOURCE:]TARGET[:OPTIONS]".to_owned()),
+        _ => return Err(" is invalid: expected [SOURCE:]TARGET[:OPTIONS]".to_owned()),
     };
     let kind = if is_path(source) { "bind" } else { "volume" };
     let text_of = |text: &str| Value::Text(text.to_owned());
@@ -121,7 +121,7 @@ mod tests {
     use super::split;
 
     #[test]
-    fn drives_of_windows_are_no_names_of_volumes() {
+    fn windows_drive_is_not_a_volume_name() {
         for (text, parts) in [
             ("a:/b:ro", vec!["a", "/b", "ro"]),
             (r"C:\a:/b", vec![r"C:\a", "/b"]),

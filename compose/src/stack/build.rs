@@ -1,5 +1,4 @@
-//! `build:` of services: what their images are made of. Whoever has files finds the folders and secrets that
-//! are named here.
+//! Converts services' `build:` sections. The caller reads the build contexts and secret files.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -14,40 +13,41 @@ use crate::service::{bytes, extra_hosts, platform, ulimits};
 use crate::tree::Node;
 use crate::validate::{Edges, cycles};
 
-/// What a service's image is built from.
+/// The build configuration of a service's image.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ServiceBuild {
-    /// Which of the spec's services, from 0.
+    /// Index into the stack spec's services.
     pub service: usize,
-    /// The service's name in the file.
+    /// Service name in the compose file.
     pub name: String,
-    /// What an agent is asked for, without what is in files. The first of its tags is the service's image.
+    /// Build spec for the agent, without file contents. The first tag is the service's image.
     pub spec: BuildSpec,
-    /// An absolute folder, or an address.
+    /// Build context: an absolute directory or a URL.
     pub context: String,
-    /// The same by name; `service:NAME` is what another service's build makes.
+    /// Named build contexts. `service:NAME` refers to the image built for another service.
     pub additional_contexts: BTreeMap<String, String>,
-    /// A file of the context's, unless it is absolute. None: the spec has its text.
+    /// Dockerfile path, absolute or relative to the context. `None` if the spec has an inline
+    /// Dockerfile.
     pub dockerfile: Option<String>,
-    /// Ids of secrets, and the files that have them.
+    /// `(id, path)` of each file-based build secret.
     pub secret_files: Vec<(String, String)>,
-    /// Ids, and the sockets of ssh agents; empty: the caller's.
+    /// `(id, socket path)` of each SSH agent. An empty path means the caller's agent.
     pub ssh: Vec<(String, String)>,
-    /// An image that is here or at its registry is taken as it is (`pull_policy`).
+    /// Whether to skip the build if the image exists locally or in its registry (`pull_policy`).
     pub only_missing: bool,
-    /// Where the compose file has it.
+    /// Location of the `build:` section.
     place: Diagnostic,
 }
 
 impl ServiceBuild {
-    /// What is wrong with it, shown where the compose file has it.
+    /// Creates a diagnostic that points at the `build:` section.
     #[must_use]
     pub fn diagnostic(&self, rule: impl Display) -> Diagnostic {
         let message = format!("{}: {rule}", self.place.message);
         Diagnostic { message, ..self.place.clone() }
     }
 
-    /// Services whose images it is made of.
+    /// Returns the services whose images this build uses as additional contexts.
     pub fn bases(&self) -> Vec<&str> {
         let contexts = self.additional_contexts.values();
         contexts.filter_map(|context| context.strip_prefix("service:")).collect()
@@ -73,7 +73,7 @@ pub(super) fn read(
     for cycle in cycles(&edges) {
         let (way, first) = (cycle.join(" -> "), cycle.first().copied().unwrap_or_default());
         let place = nodes.get(first).and_then(|node| node.get("build")).map(|build| build.place);
-        let rule = format!("images are made of each other: {way} -> {first}");
+        let rule = format!("build dependency cycle detected: {way} -> {first}");
         log.error(place.unwrap_or_default(), format!("services.{first}.build: {rule}"));
     }
     builds
@@ -90,8 +90,8 @@ fn one(
     let place = log.diagnostic(build.place, at.clone());
     let mut section = Section::of(&at, build);
     for (key, rule) in [
-        ("provenance", "no attestation is made; what an image was made of, its history tells"),
-        ("sbom", "no attestation is made"),
+        ("provenance", "attestations are not generated; see the image history for the build steps"),
+        ("sbom", "attestations are not generated"),
     ] {
         match section.place_of(key).and(build.text_of(key)) {
             Some("" | "false") => section.ignore(&[key]),
@@ -100,7 +100,7 @@ fn one(
     }
     section.parsed("isolation", log, |text| match text {
         "" | "default" => Ok(()),
-        _ => Err(format!("{text:?} is for containers of Windows; leave it out")),
+        _ => Err(format!("{text:?} applies only to Windows containers; remove it")),
     });
     let mut tags = vec![image(node, service, log)];
     tags.extend(section.texts("tags"));
@@ -135,7 +135,7 @@ fn one(
     let additional_contexts = contexts
         .map(|(key, context)| (key.name.clone(), context.unwrap_or_default().to_owned()))
         .collect();
-    // Compose shows an empty one as it is, and takes the usual one.
+    // Docker Compose prints an empty value unchanged but builds with the default.
     let dockerfile = section.text("dockerfile");
     let dockerfile =
         dockerfile.map(|name| if name.is_empty() { "Dockerfile".to_owned() } else { name });
@@ -155,27 +155,27 @@ fn one(
     read
 }
 
-/// The service's image by name and tag.
+/// Returns the service's image reference as `NAME:TAG`.
 fn image(node: &Node, service: &StackService, log: &mut Log) -> String {
     let task = service.spec.iter().flat_map(|spec| &spec.task);
     let name = task.flat_map(|task| &task.container).map(|container| container.image.as_str());
     let name = name.collect::<String>();
     if let Some(node) = node.get("image").filter(|_| name.contains('@')) {
-        let rule = "names a digest, and what is built has one of its own; leave it out";
+        let rule = "cannot contain a digest when the image is built; remove the digest";
         log.error(node.place, format!("services.{}.image: {rule}", service.name));
     }
     image_name::tagged(&name)
 }
 
-/// Of RUN steps; names of the file's networks are of containers that are started later.
+/// Validates the network mode for `RUN` steps. The project's networks are not available to builds.
 fn network(text: &str) -> Result<String, String> {
     match text {
         "" | "default" | "host" | "none" => Ok(text.to_owned()),
-        _ => Err(format!("{text:?} is no network of builds; want default, host or none")),
+        _ => Err(format!("invalid build network {text:?}: expected default, host or none")),
     }
 }
 
-/// Those that it is to be built for: its own list, else what its service wants.
+/// Returns the target platforms: `build.platforms`, or else the service's `platform`.
 fn platforms(section: &mut Section<'_>, service: &Node, log: &mut Log) -> Vec<Platform> {
     let path = section.at("platforms");
     let mut platforms = Vec::new();
@@ -186,19 +186,19 @@ fn platforms(section: &mut Section<'_>, service: &Node, log: &mut Log) -> Vec<Pl
         }
     }
     if platforms.is_empty() {
-        // What is wrong with that, the service tells.
+        // An invalid `platform` is reported when the service is converted.
         platforms.extend(service.text_of("platform").and_then(|text| platform(text).ok()));
     }
     platforms
 }
 
-/// `default`, or `NAME: PATH`, as the project has them.
+/// Splits a normalized `ssh` entry, `default` or `NAME: PATH`, into an ID and a socket path.
 fn ssh(text: &str) -> (String, String) {
     let (id, socket) = text.split_once(": ").unwrap_or((text, ""));
     (id.to_owned(), socket.to_owned())
 }
 
-/// Secrets that are in the compose file or the environment, and those that are in files.
+/// Returns the inline and environment build secrets, and the `(id, path)` of the file-based ones.
 fn secrets(
     project: &Project,
     section: &mut Section<'_>,
@@ -208,12 +208,12 @@ fn secrets(
     for item in section.items("secrets") {
         let mut own = Section::of(&path, item);
         for key in ["uid", "gid", "mode"] {
-            own.idle(key, "that is for RUN --mount=type=secret to say", log);
+            own.idle(key, "set it on RUN --mount=type=secret in the Dockerfile", log);
         }
         let source = own.text("source").unwrap_or_default();
         let id = own.text("target").unwrap_or_else(|| source.clone());
         own.finish(log);
-        // One that is not there has been told of.
+        // An undefined secret has already been reported.
         let Some(secret) = project.root.get("secrets").and_then(|all| all.get(&source)) else {
             continue;
         };
@@ -223,7 +223,8 @@ fn secrets(
             (Some(file), _) => files.push((id, file.to_owned())),
             (None, Some(data)) => secrets.push(BuildSecret { id, data: data.into() }),
             _ if secret.is_true("external") => {
-                let rule = "the cluster shows it to services alone; give builds one by file or environment";
+                let rule = "external secrets are not available to builds; use a file or environment \
+                     secret";
                 log.error(item.place, format!("{path}: {source:?}: {rule}"));
             }
             _ => {}

@@ -1,7 +1,8 @@
-//! Gives networks their subnets, services their VIPs and published ports, and tasks their
-//! addresses. What is taken is read from the store, which refuses to give an address twice; only
-//! where to look next is remembered here, so that an address just freed is not the next given, and which
-//! services may lack something. IPv6 addresses are never given: each goes with an IPv4 one
+//! Allocates subnets to networks, VIPs and published ports to services, and addresses to tasks.
+//!
+//! The store is the source of truth and rejects duplicate addresses. The allocator only tracks
+//! which services may need allocation, and a cursor per network so that freed addresses are not
+//! reused immediately. IPv6 addresses are derived from IPv4 addresses
 //! ([`shoal_proto::net::dual_stack`]).
 
 mod address;
@@ -28,37 +29,37 @@ pub(crate) use address::wanted;
 pub use port::{PortClash, clash};
 pub(crate) use subnet::Given;
 
-/// The network of services that are of no stack and name none.
+/// Name of the default network for services that belong to no stack and specify no network.
 pub(crate) const SHARED: &str = "cluster";
 
-/// The allocator's memory between runs: a hint, never the truth.
+/// Allocator state kept between runs. It contains only hints; the store is authoritative.
 #[derive(Debug, Default)]
 pub struct Allocator {
     cursors: BTreeMap<NetworkId, u32>,
-    /// Services that may not have all that they want.
+    /// Services that may still need a VIP or a published port.
     lacking: BTreeSet<ServiceId>,
-    /// Services that ask for addresses by number.
+    /// Services that request static addresses.
     asking: BTreeSet<ServiceId>,
-    /// What those ask for, as of this run: nobody is given it who does not.
+    /// Static addresses requested as of this run. They are excluded from dynamic allocation.
     asked: BTreeSet<(NetworkId, IpAddr)>,
-    /// Networks that this run has found no address in: it is not looked for again for each task that waits.
+    /// Networks found to be exhausted in this run, to avoid rescanning them for each waiting task.
     full: BTreeSet<NetworkId>,
 }
 
 impl Allocator {
-    /// Looks at that service in the next run.
+    /// Queues a service for the next run.
     pub fn look_at(&mut self, service: ServiceId) {
         self.lacking.insert(service);
     }
 
-    /// Looks at all services in the next run: what became of them was missed.
+    /// Queues all services for the next run. Used after missing store events.
     pub fn look_at_all(&mut self, store: &Store) {
         self.lacking = store.services().map(|service| service.id).collect();
         let asking = store.services().filter(|service| asks_by_number(service));
         self.asking = asking.map(|service| service.id).collect();
     }
 
-    /// Notes what a commit has changed.
+    /// Updates the allocator's hints from a store event.
     pub fn observe(&mut self, event: &Event) {
         match event {
             Event::Put { new: Object::Service(service), .. } => {
@@ -73,8 +74,7 @@ impl Allocator {
         }
     }
 
-    /// Allocates for everything in the store that lacks something. What can't be given is said
-    /// on the task.
+    /// Performs all pending allocations. Failures are recorded in the affected task's status.
     pub fn run(&mut self, store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
         let mut view = store.clone();
         self.full.clear();
@@ -104,7 +104,7 @@ impl Allocator {
         }
     }
 
-    /// Whether it has all that it wants, and had it before.
+    /// Allocates a service's VIPs and ports. Returns `true` if it was already fully allocated.
     fn service(
         &mut self,
         view: &mut Store,
@@ -161,7 +161,7 @@ impl Allocator {
                     }
                     if task.status.error != reason {
                         let mut task = (**task).clone();
-                        says(&mut task, "waits for addresses", context);
+                        says(&mut task, "waiting for IP addresses", context);
                         task.status.error = reason;
                         changes.update(context, task);
                     }
@@ -174,7 +174,7 @@ impl Allocator {
         task.ports = view.service(task.service).map(|s| port::publish(view, s)).unwrap_or_default();
         task.status.set_state(TaskState::Pending);
         task.status.since = Some(context.stamp());
-        says(&mut task, "waits for a node", context);
+        says(&mut task, "waiting for a node", context);
         task.status.error.clear();
         changes.update(context, task);
     }
@@ -233,7 +233,7 @@ impl Allocator {
     }
 }
 
-/// Addresses that a service asks for by number.
+/// Returns the service's network attachments that request a static address.
 fn by_number(service: &Service) -> impl Iterator<Item = &NetworkAttachmentSpec> {
     let attached = service.spec.task.iter().flat_map(|spec| &spec.networks);
     attached.filter(|one| !one.address.is_empty() || !one.address6.is_empty())
@@ -243,7 +243,7 @@ fn asks_by_number(service: &Service) -> bool {
     by_number(service).next().is_some()
 }
 
-/// The addresses that those services ask for by number.
+/// Collects the static addresses requested by `services`.
 fn asked<'a>(
     store: &Store,
     services: impl Iterator<Item = &'a Arc<Service>>,
@@ -256,22 +256,23 @@ fn asked<'a>(
     fixed.collect()
 }
 
-/// One that is held back goes on saying until when.
+/// Sets the task's status message, unless the task is in restart backoff and its message shows the
+/// restart time.
 fn says(task: &mut Task, message: &str, context: &Context<'_>) {
     if task.held_until(context.now).is_none() {
         message.clone_into(&mut task.status.message);
     }
 }
 
-/// An address of the network for a container: the one asked for, or the next free one after those
-/// of other containers, so that one just freed is not the next given.
+/// Allocates an address for a standalone container: `wanted` if specified, otherwise the next free
+/// address after the highest container address, which avoids immediate reuse.
 pub(crate) fn for_container(
     store: &Store,
     network: &Network,
     wanted: &str,
 ) -> Result<IpNet, String> {
     let Some(subnet) = network.subnet else {
-        return Err(format!("network {} has no addresses yet", network.spec.name));
+        return Err(format!("network {} has no subnet yet", network.spec.name));
     };
     let address = if wanted.is_empty() {
         let asked = asked(store, store.services());
@@ -290,7 +291,7 @@ pub(crate) fn for_container(
     Ok(address::with_prefix(address, subnet))
 }
 
-/// What comes after the last address of the pool that a container has.
+/// Returns the pool offset just past the highest address held by a standalone container.
 fn last_of_containers(store: &Store, network: &Network, pool: &pool::Pool) -> Option<u32> {
     let held = store.containers().flat_map(|container| &container.networks);
     let held = held.filter(|held| held.network == network.id);
@@ -303,12 +304,12 @@ fn full(network: &Network, subnet: IpNet) -> String {
     format!("network {name} is full: {part}{subnet} has no free address")
 }
 
-/// The ranges and the gateway of a network that is to be made, or why it can't have any.
+/// Chooses the subnets and gateway for a new network.
 pub(crate) fn addresses(store: &Store, spec: &NetworkSpec) -> Result<Given, String> {
     subnet::choose(store, spec)
 }
 
-/// States the change, and makes what comes after it in the same run see what it has taken.
+/// Records the update and applies it to `view`, so that later allocations in this run see it.
 fn show<T: Stamped + Clone>(
     view: &mut Store,
     object: T,

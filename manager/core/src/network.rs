@@ -1,4 +1,4 @@
-//! Networks of no stack: made, removed, and what uses them.
+//! Creates, removes and prunes networks, and finds their users.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,57 +15,58 @@ use crate::name::{NAME_RULE, is_name};
 use crate::revision;
 use crate::store::{Changes, Container, Key, Network, Object, Store};
 
-/// Why a network can't be made or removed.
+/// Error returned when a network cannot be created or removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NetworkError {
-    /// Not a name.
+    /// The name is invalid.
     #[error("network {name:?}: {}", NAME_RULE)]
     Name {
-        /// As given.
+        /// The invalid name.
         name: String,
     },
-    /// There is one of that name.
-    #[error("the network {name} exists")]
+    /// A network with this name already exists.
+    #[error("network {name} already exists")]
     Taken {
-        /// Its name.
+        /// The network name.
         name: String,
     },
-    /// A field of its spec is not what it can be.
+    /// A field of the spec is invalid.
     #[error("network {name}: {rule}")]
     Field {
-        /// Its name.
+        /// The network name.
         name: String,
-        /// The field and the rule, in words.
+        /// Description of the invalid field and the violated rule.
         rule: String,
     },
-    /// No addresses can be given to it: in words.
+    /// No subnet could be allocated.
     #[error("{reason}")]
     Addresses {
-        /// Which rule its subnet or gateway breaks.
+        /// The reason why allocation failed.
         reason: String,
     },
-    /// It is a stack's.
-    #[error("the network {name} is of stack {stack}, and goes with it")]
+    /// The network belongs to a stack.
+    #[error("network {name} belongs to stack {stack}; remove the stack instead")]
     OfStack {
-        /// Its name.
+        /// The network name.
         name: String,
         /// The stack's name.
         stack: String,
     },
-    /// Services or containers use it.
+    /// The network is in use by services or containers.
     #[error("the network {name} is used by {}; remove them first", users.join(", "))]
     InUse {
-        /// Its name.
+        /// The network name.
         name: String,
-        /// Full names of services, and what [`holder_of`] says of containers.
+        /// Full service names, and containers as described by [`holder_of`].
         users: Vec<String>,
     },
 }
 
-/// States the change that makes a network with its addresses.
+/// Records the change that creates a network and allocates its subnets.
 ///
 /// # Errors
-/// Its name or its addresses break a rule.
+///
+/// Returns an error if the spec is invalid or its name or subnet is unavailable.
 pub fn create(
     store: &Store,
     spec: NetworkSpec,
@@ -75,9 +76,9 @@ pub fn create(
     if !is_name(&spec.name) {
         return Err(NetworkError::Name { name: spec.name });
     }
-    // `--network` has a meaning of its own for each.
+    // These names have a special meaning for `--network`.
     if ["bridge", "default", "host", "none"].contains(&spec.name.as_str()) {
-        let rule = "there is one of that name on every node; choose another".to_owned();
+        let rule = "the name is reserved for a predefined network; choose another name".to_owned();
         return Err(NetworkError::Field { name: spec.name, rule });
     }
     if let Err(rule) = check_fields(&spec) {
@@ -91,34 +92,37 @@ pub fn create(
     Ok(id)
 }
 
-/// States new networks with their ranges, so that the change claims those.
+/// Records the creation of `networks` with their subnets allocated, so that the commit claims the
+/// subnets.
 ///
 /// # Errors
-/// A range overlaps another or one of a host's, or is none; a gateway is outside of it; the pool is used up.
+///
+/// Returns an error if a subnet is invalid or overlaps a network or host route, a gateway is
+/// outside its subnet, or the pool is exhausted.
 pub(crate) fn create_all(
     store: &Store,
     mut networks: Vec<Network>,
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), NetworkError> {
-    // Who asks for no range in particular takes none that another asks for.
+    // Allocate explicit subnets first, so that automatic allocation avoids them.
     networks.sort_by_key(|network| network.spec.subnet.is_empty());
     let mut view = store.clone();
     for network in networks {
         let given = allocator::addresses(&view, &network.spec);
         let network = given.map_err(|reason| NetworkError::Addresses { reason })?.of(network);
-        // Without the stack, which may be new as well.
+        // Omit the stack, which may not exist in the view yet.
         let mut shown = Changes::default();
         shown.create(context, Network { stack: None, ..network.clone() });
-        // What stands against it here does so in the commit as well.
+        // Any conflict here also fails the real commit.
         let _ = view.apply(view.version(), shown.into_vec());
         changes.create(context, network);
     }
     Ok(())
 }
 
-/// What can be told of a spec without the cluster; the error is the field and the rule that it
-/// breaks.
+/// Validates the parts of a spec that do not depend on cluster state. The error names the invalid
+/// field.
 pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), String> {
     mtu::check(spec).map_err(|error| format!("mtu: {error}"))?;
     ip_range::range(spec).map_err(|error| format!("ip_range: {error}"))?;
@@ -130,7 +134,7 @@ pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), String> {
     Ok(())
 }
 
-/// A single container, for people.
+/// Describes a standalone container as `container NAME on node NODE`.
 #[must_use]
 pub fn holder_of(store: &Store, container: &Container) -> String {
     let node = store.node(container.node);
@@ -138,7 +142,8 @@ pub fn holder_of(store: &Store, container: &Container) -> String {
     format!("container {} on node {node}", container.name())
 }
 
-/// Full names of the services that need it, and the containers that are on it.
+/// Returns the full names of the services that need the network, and descriptions of the attached
+/// containers.
 #[must_use]
 pub fn users(store: &Store, network: &Network) -> Vec<String> {
     let key = Key::Network(network.id);
@@ -151,10 +156,11 @@ pub fn users(store: &Store, network: &Network) -> Vec<String> {
     users.into_iter().collect()
 }
 
-/// States the changes that take a network away, and the revisions that were on it.
+/// Records the removal of a network and of the old service revisions that reference it.
 ///
 /// # Errors
-/// It is a stack's, or something uses it.
+///
+/// Returns an error if the network belongs to a stack or is in use.
 pub fn remove(
     store: &Store,
     network: &Arc<Network>,
@@ -166,11 +172,11 @@ pub fn remove(
     Ok(())
 }
 
-/// Whether an operator may take it away.
+/// Checks that an operator may remove the network.
 fn check_free(store: &Store, network: &Network) -> Result<(), NetworkError> {
     let name = network.spec.name.clone();
     let stack = network.stack.and_then(|stack| store.stack(stack));
-    // One that its stack has dropped stays for the revisions that had it, until somebody wants it gone.
+    // A network that its stack no longer declares is only kept for rollbacks and may be removed.
     if let Some(stack) = stack.filter(|stack| stack.declares(network)) {
         return Err(NetworkError::OfStack { name, stack: stack.spec.name.clone() });
     }
@@ -181,9 +187,9 @@ fn check_free(store: &Store, network: &Network) -> Result<(), NetworkError> {
     }
 }
 
-/// States the removal of all that [`remove`] would remove; returns their names.
+/// Records the removal of the unused networks that match `request`, and returns their names.
 pub fn prune(store: &Store, request: &PruneNetworksRequest, changes: &mut Changes) -> Vec<String> {
-    // Those that stacks have dropped are left for going back, and the cluster's own for the next service.
+    // Keep stack networks for rollbacks, and the default network for future services.
     let is_free = |network: &&Arc<Network>| {
         network.stack.is_none()
             && network.spec.name != allocator::SHARED
@@ -202,7 +208,7 @@ pub fn prune(store: &Store, request: &PruneNetworksRequest, changes: &mut Change
     gone.into_iter().map(|network| network.spec.name.clone()).collect()
 }
 
-/// Whether a network is among those that are asked for.
+/// Returns whether the network matches the request's filters.
 fn is_meant(request: &PruneNetworksRequest, network: &Network) -> bool {
     let PruneNetworksRequest { until, labels, without_labels } = request;
     let has = |wanted: &String| match wanted.split_once('=') {
@@ -230,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_a_rule_is_refused_at_the_command() {
+    fn create_rejects_invalid_networks() {
         let mut cluster = Cluster::default();
         let mut host = node(1);
         host.description.host_routes = vec!["192.168.5.0/24".to_owned()];
@@ -240,17 +246,17 @@ mod tests {
         cluster.put(there);
         for (name, subnet, gateway, words) in [
             ("new", "10.2.0.0/24", "10.2.0.9", ""),
-            ("there", "", "", "the network there exists"),
-            ("a b", "", "", "a name has up to 128"),
+            ("there", "", "", "network there already exists"),
+            ("a b", "", "", "invalid name: expected up to 128"),
             ("new", "10.1.4.0/24", "", "overlaps network there"),
             ("new", "192.168.0.0/16", "", "overlaps"),
             (
                 "new",
                 "10.2.0.0/24",
                 "10.3.0.1",
-                "gateway \"10.3.0.1\" is no host's address in 10.2.0.0/24",
+                "gateway \"10.3.0.1\" is not a host address in 10.2.0.0/24",
             ),
-            ("new", "10.2.0.0/24", "10.2.0.255", "is no host's address in 10.2.0.0/24"),
+            ("new", "10.2.0.0/24", "10.2.0.255", "is not a host address in 10.2.0.0/24"),
             ("new", "ten", "", "is not a subnet"),
         ] {
             let (made, _) = cluster.propose(|store, context, changes| {
@@ -262,14 +268,19 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv6_range_is_given_or_refused_at_the_command() {
+    fn create_allocates_or_rejects_ipv6_subnet() {
         let mut cluster = Cluster::default();
         for (name, subnet, subnet6, words) in [
             ("a", "", "fd00:1::/64", ""),
             ("b", "10.2.0.0/24", "", ""),
             ("c", "", "fd00:1::/112", "subnet6: fd00:1::/112 overlaps network a (fd00:1::/64)"),
-            ("c", "", "fe80::/64", "network c: subnet6: fe80::/64 has link-local addresses"),
-            ("c", "", "fd00:2::/120", "network c: subnet6: fd00:2::/120 is too narrow"),
+            (
+                "c",
+                "",
+                "fe80::/64",
+                "network c: subnet6: subnet fe80::/64 includes link-local addresses",
+            ),
+            ("c", "", "fd00:2::/120", "network c: subnet6: subnet fd00:2::/120 is too small"),
             ("c", "fd00:3::/64", "", "network c: \"fd00:3::/64\" is not a subnet such as 10."),
         ] {
             let wanted = dual_stack(network(9, name, subnet), subnet6);
@@ -287,22 +298,22 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_breaks_a_rule_is_refused_with_both() {
+    fn error_names_invalid_field_and_rule() {
         type Edit = fn(&mut NetworkSpec);
         let cases: [(&str, Edit); 6] = [
-            ("network new: mtu: 100 is not from 576 to 65535", |spec| spec.mtu = 100),
-            ("network new: mtu: 65536 is not from 576 to 65535", |spec| spec.mtu = 65_536),
+            ("network new: mtu: 100 must be between 576 and 65535", |spec| spec.mtu = 100),
+            ("network new: mtu: 65536 must be between 576 and 65535", |spec| spec.mtu = 65_536),
             ("network new: mtu: 1000 is too small for IPv6, which needs 1280", |spec| {
                 (spec.mtu, spec.enable_ipv6) = (1000, true);
             }),
             ("network new: ip_range: 10.3.0.0/28 is not in the subnet 10.2.0.0/24", |spec| {
                 spec.ip_range = "10.3.0.0/28".to_owned();
             }),
-            ("network new: ip_range: 10.2.0.0/28 needs an IPv4 subnet that it is in", |spec| {
+            ("network new: ip_range: 10.2.0.0/28 needs an IPv4 subnet that contains it", |spec| {
                 spec.subnet.clear();
                 spec.ip_range = "10.2.0.0/28".to_owned();
             }),
-            ("network new: aux_addresses: router: 10.2.0.1 is the gateway's", |spec| {
+            ("network new: aux_addresses: router: 10.2.0.1 is the gateway address", |spec| {
                 spec.aux_addresses.insert("router".to_owned(), "10.2.0.1".to_owned());
             }),
         ];
@@ -317,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_used_stays_and_the_rest_is_pruned() {
+    fn prunes_only_unused_networks() {
         let mut cluster = Cluster::default();
         let used = network(1, "used", "");
         let mut web = service(1, "web", 1);
@@ -350,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_that_one_old_revision_had_are_pruned_together() {
+    fn prunes_networks_of_same_old_revision_together() {
         let mut cluster = Cluster::default();
         let networks = [network(1, "one", ""), network(2, "two", "")];
         let mut spec = service_spec("web", 1);

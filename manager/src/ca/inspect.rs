@@ -1,4 +1,4 @@
-//! What a certificate says, and whether it fits its key.
+//! Parses certificates and checks them against their keys.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,10 +19,10 @@ fn text(attribute: Option<&AttributeTypeAndValue<'_>>, what: &str) -> Result<Str
     attribute
         .and_then(|attribute| attribute.as_str().ok())
         .map(str::to_owned)
-        .ok_or_else(|| format!("names no {what}"))
+        .ok_or_else(|| format!("has no {what} in its subject"))
 }
 
-/// A certificate of a root, from a file, that fits its key and its cluster.
+/// Checks that a stored root certificate matches its key and cluster.
 pub(super) fn check_root(
     path: &Path,
     pem: &str,
@@ -31,7 +31,7 @@ pub(super) fn check_root(
 ) -> Result<(), CaError> {
     let found = parse(path, pem, key, |certificate| {
         let name = text(certificate.subject().iter_common_name().next(), "root");
-        // A root of an operator's own names no cluster.
+        // A root supplied by the operator contains no cluster ID.
         Ok(match name.as_deref() {
             Ok(ROOT_NAME) => Some(cluster(certificate)?),
             _ => None,
@@ -40,7 +40,7 @@ pub(super) fn check_root(
     found.map_or(Ok(()), |found| check_cluster(path, found, cluster_id))
 }
 
-/// A certificate that an operator gives as the cluster's root.
+/// Checks that an operator-supplied root matches its key, is a CA and has not expired.
 pub(super) fn check_authority(pem: &str, key: &KeyPair, now: SystemTime) -> Result<(), CaError> {
     let (_, block) = parse_x509_pem(pem.as_bytes())
         .map_err(|error| CaError::Root(format!("can't be read: {error}")))?;
@@ -48,10 +48,10 @@ pub(super) fn check_authority(pem: &str, key: &KeyPair, now: SystemTime) -> Resu
         block.parse_x509().map_err(|error| CaError::Root(format!("can't be read: {error}")))?;
     let refuse = |what: &str| Err(CaError::Root(what.to_owned()));
     if *certificate.public_key().subject_public_key.data != *key.public_key_raw() {
-        return refuse("is not of the key that is with it");
+        return refuse("does not match its private key");
     }
     if !certificate.is_ca() {
-        return refuse("is not one of an authority: its basic constraints don't say CA");
+        return refuse("is not a certificate authority: its basic constraints lack CA:TRUE");
     }
     if system_time(certificate.validity().not_after.timestamp()) <= now {
         return refuse("has expired");
@@ -59,7 +59,8 @@ pub(super) fn check_authority(pem: &str, key: &KeyPair, now: SystemTime) -> Resu
     Ok(())
 }
 
-/// What a node's certificate, from a file, says; it fits its key and its cluster.
+/// Checks that a node certificate matches its key and cluster, and returns its identity and
+/// validity.
 pub(super) fn check_node(
     path: &Path,
     pem: &str,
@@ -77,14 +78,14 @@ pub(super) fn check_node(
     Ok((identity, validity))
 }
 
-/// From when until when a certificate is good.
+/// A certificate's validity period.
 pub(super) struct Validity {
     pub(super) from: SystemTime,
     pub(super) until: SystemTime,
 }
 
 impl Validity {
-    /// When a manager has signed a node's certificate: see `set_validity`.
+    /// Returns the signing time by undoing the backdating in `set_validity`.
     pub(super) fn issued_at(&self) -> SystemTime {
         let life = self.until.duration_since(self.from).unwrap_or_default();
         self.from + (life / 2).max(CLOCK_SKEW)
@@ -113,7 +114,7 @@ fn check_cluster(path: &Path, found: String, wanted: &str) -> Result<(), CaError
     Err(CaError::OtherCluster { path: path.to_owned(), found, wanted: wanted.to_owned() })
 }
 
-/// Times before 1970 become 1970.
+/// Converts a Unix timestamp, clamping negative values to the epoch.
 fn system_time(seconds: i64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }

@@ -1,5 +1,7 @@
-//! Snapshots of the store as files: `INDEX-TERM.snap`, a checksum and an
-//! encrypted [`StoreSnapshot`]. Written beside, synced and renamed, so that a file that is there is whole.
+//! Snapshot files of the store.
+//!
+//! Each `INDEX-TERM.snap` file holds a checksum and an encrypted [`StoreSnapshot`]. It is written
+//! to a temporary file, synced and renamed, so it is never partially written.
 
 use std::fs;
 use std::io::{self, Write};
@@ -14,7 +16,7 @@ use shoal_proto::v1::StoreSnapshot;
 use super::storage::Mark;
 use super::{DataKey, Members, RaftError};
 
-/// The store with who was in the group, as it is kept and sent.
+/// Encodes the store and the group membership for storage or transfer.
 pub(super) fn encode(store: &Store, members: &Members) -> Vec<u8> {
     let mut snapshot = store.snapshot();
     snapshot.voters.extend(&members.voters);
@@ -22,7 +24,7 @@ pub(super) fn encode(store: &Store, members: &Members) -> Vec<u8> {
     snapshot.encode_to_vec()
 }
 
-/// What [`encode`] has encoded, or why it is not that.
+/// Decodes the output of [`encode`].
 pub(super) fn decode(body: &[u8]) -> Result<(Store, Members), String> {
     let mut snapshot = StoreSnapshot::decode(body).map_err(|error| error.to_string())?;
     let members = Members {
@@ -33,7 +35,7 @@ pub(super) fn decode(body: &[u8]) -> Result<(Store, Members), String> {
     Ok((store, members))
 }
 
-/// What raft knows of a snapshot: all but what is in it.
+/// Builds a Raft snapshot with metadata but no data.
 pub(super) fn empty(mark: Mark, members: &Members) -> Snapshot {
     let mut snapshot = Snapshot::default();
     let metadata = snapshot.mut_metadata();
@@ -43,16 +45,15 @@ pub(super) fn empty(mark: Mark, members: &Members) -> Snapshot {
     snapshot
 }
 
-/// The folder that they are in, with what they are encrypted with.
+/// The snapshot directory and its encryption key.
 #[derive(Debug, Clone)]
 pub(super) struct SnapshotFiles {
     dir: PathBuf,
     key: DataKey,
 }
 
-/// Writes a store, encoded, as of `mark`.
 impl SnapshotFiles {
-    /// The folder is made when it is missing.
+    /// Opens the snapshot directory, creating it if needed.
     pub(super) fn open(dir: PathBuf, key: &DataKey) -> Result<Self, RaftError> {
         match fs::create_dir_all(&dir) {
             Ok(()) => Ok(Self { dir, key: key.clone() }),
@@ -74,12 +75,12 @@ impl SnapshotFiles {
         self.dir.join(format!("{:020}-{:020}.snap", mark.index, mark.term))
     }
 
-    /// Puts the snapshot that a message is about into it, or another one when that has gone or is
-    /// damaged: a member begins with any.
+    /// Loads the snapshot data into an encoded snapshot message. If that snapshot is missing or
+    /// corrupt, uses the newest readable one that lists the recipient as a member.
     pub(super) fn complete(&self, message: &[u8]) -> Result<Vec<u8>, RaftError> {
         let corrupt = |what: String| RaftError::Corrupt { path: self.dir.clone(), what };
-        let mut message =
-            Message::decode(message).map_err(|error| corrupt(format!("a message: {error}")))?;
+        let mut message = Message::decode(message)
+            .map_err(|error| corrupt(format!("invalid snapshot message: {error}")))?;
         let to = message.to;
         let snapshot = message.mut_snapshot();
         let metadata = snapshot.get_metadata();
@@ -99,12 +100,11 @@ impl SnapshotFiles {
                 return Ok(message.encode_to_vec());
             }
         }
-        Err(corrupt(
-            "no snapshot of it can be read that the other manager can begin with".to_owned(),
-        ))
+        Err(corrupt("no readable snapshot lists the receiving manager as a member".to_owned()))
     }
 
-    /// Deletes all snapshots but these, damaged and half-written ones too. None may be being written.
+    /// Deletes all snapshots except `kept`, including corrupt and partial files. Must not be called
+    /// while a snapshot is being written.
     pub(super) fn keep_only(&self, kept: [Mark; 2]) -> Result<(), RaftError> {
         let io_error = |path: &Path, source| RaftError::Io { path: path.to_owned(), source };
         let dir = &self.dir;
@@ -121,8 +121,10 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// The newest snapshot that can be read; none in a new folder. When there are some and none can be
-    /// read, it is the empty store before the first entry, which a log that was never cut begins with.
+    /// Loads the newest readable snapshot, or returns `None` if there are no snapshots.
+    ///
+    /// If all snapshots are unreadable, returns an empty store at index 0, onto which an
+    /// uncompacted log can be replayed.
     pub(super) fn newest(&self) -> Result<Option<(Mark, Store, Members)>, RaftError> {
         let io_error = |source| RaftError::Io { path: self.dir.clone(), source };
         let mut found = None;
@@ -130,7 +132,7 @@ impl SnapshotFiles {
             match self.read(mark, &path) {
                 Ok((store, members)) => return Ok(Some((mark, store, members))),
                 Err(error) => {
-                    tracing::warn!(%error, "a snapshot can't be used; starting from what is before it");
+                    tracing::warn!(%error, "cannot read snapshot; falling back to an older snapshot or the log");
                     found = Some(Default::default());
                 }
             }
@@ -143,29 +145,29 @@ impl SnapshotFiles {
         decode(&self.body(mark, path)?).map_err(corrupt)
     }
 
-    /// The encoded store in a file whose checksum fits.
+    /// Reads a snapshot file, verifies its checksum and decrypts it.
     fn body(&self, mark: Mark, path: &Path) -> Result<Vec<u8>, RaftError> {
         let mut bytes =
             fs::read(path).map_err(|source| RaftError::Io { path: path.to_owned(), source })?;
         let corrupt =
             |what: &str| RaftError::Corrupt { path: path.to_owned(), what: what.to_owned() };
         if bytes.len() < 4 {
-            return Err(corrupt("it is cut off"));
+            return Err(corrupt("file is truncated"));
         }
         let sealed = bytes.split_off(4);
         if bytes != crc32(&sealed).to_le_bytes() {
-            return Err(corrupt("its checksum does not match"));
+            return Err(corrupt("checksum mismatch"));
         }
         self.key.open(&place(mark), &sealed).map_err(|error| corrupt(&error.to_string()))
     }
 }
 
-/// What a snapshot's ciphertext is bound to.
+/// Returns the associated data that binds a snapshot's ciphertext to its index and term.
 fn place(mark: Mark) -> Vec<u8> {
     [&b"snapshot"[..], &mark.encode()].concat()
 }
 
-/// All snapshots, the oldest first.
+/// Lists all snapshots, oldest first.
 fn list(dir: &Path) -> io::Result<Vec<(Mark, PathBuf)>> {
     let mut found = Vec::new();
     for file in fs::read_dir(dir)? {
@@ -178,7 +180,7 @@ fn list(dir: &Path) -> io::Result<Vec<(Mark, PathBuf)>> {
     Ok(found)
 }
 
-/// What a snapshot's name says that it is of; none for other files.
+/// Parses the index and term from a snapshot's file name. Returns `None` for other files.
 fn mark_of(path: &Path) -> Option<Mark> {
     let name = path.file_name()?.to_str()?;
     let (index, term) = name.strip_suffix(".snap")?.split_once('-')?;

@@ -1,4 +1,4 @@
-//! The way to one other manager.
+//! The outgoing Raft connection to one peer manager.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use crate::raft::Outgoing;
 
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_millis(500);
-/// Parts that wait for the connection.
+/// Maximum number of stream parts queued for the connection.
 const BACKLOG: usize = 8;
-/// Without a message for so long, it is looked whether there can be more.
+/// Idle time after which the sender checks whether the peer is still a Raft member.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// What the log has been told of the other one: each once.
+/// The last logged connection problem, kept to avoid duplicate log lines.
 #[derive(Debug, PartialEq, Eq)]
 enum Trouble {
     Unreachable,
-    /// A connection is over, and why.
+    /// The connection was closed with this error message.
     Over(String),
 }
 
-/// Sends what comes until raft has gone, or the group has let the other one go.
+/// Sends queued messages until Raft stops or the peer is removed from the group.
 pub(super) async fn run(
     to: u64,
     sender: Sender,
@@ -46,7 +46,7 @@ pub(super) async fn run(
         match peers.connect(to).await {
             Ok(channel) => {
                 if trouble == Some(Trouble::Unreachable) {
-                    tracing::info!(raft.peer = to, "the manager is back");
+                    tracing::info!(raft.peer = to, "manager is reachable again");
                     trouble = None;
                 }
                 set_connected(true);
@@ -59,38 +59,39 @@ pub(super) async fn run(
                 }
                 let now = refusal.map(|status| Trouble::Over(status.message().to_owned()));
                 if let Some(Trouble::Over(error)) = now.as_ref().filter(|_| now != trouble) {
-                    tracing::info!(raft.peer = to, error, "the connection to a manager is over");
+                    tracing::info!(raft.peer = to, error, "connection to manager closed");
                 }
                 trouble = now;
             }
             Err(error) => {
                 if trouble != Some(Trouble::Unreachable) {
-                    tracing::warn!(raft.peer = to, %error, "a manager can't be reached");
+                    tracing::warn!(raft.peer = to, %error, "manager is unreachable");
                     trouble = Some(Trouble::Unreachable);
                 }
                 lose(&peers, &first);
             }
         }
-        // What waits meanwhile would be old when it arrived.
+        // Drop messages queued during the backoff, because they would be stale on arrival.
         tokio::time::sleep(retry).await;
         retry = (retry * 2).min(LAST_RETRY);
         while let Ok(message) = inbox.try_recv() {
             lose(&peers, &message);
         }
     }
-    // What has come at the last moment.
+    // Report any remaining messages as undelivered.
     inbox.close();
     while let Ok(message) = inbox.try_recv() {
         lose(&peers, &message);
     }
 }
 
-/// Whether it is in the group no more, or not yet.
+/// Returns whether peer `to` is currently outside the Raft group.
 fn is_stranger(to: u64, peers: &Peers) -> bool {
     peers.raft().is_some_and(|raft| !raft.members().has(to))
 }
 
-/// None when raft has gone, or `is_over` says so while there is no message.
+/// Receives the next message. Returns `None` if Raft has stopped, or if `is_over` returns true
+/// while the queue is idle.
 async fn next_message<T>(inbox: &mut mpsc::Receiver<T>, is_over: impl Fn() -> bool) -> Option<T> {
     loop {
         match tokio::time::timeout(QUIET, inbox.recv()).await {
@@ -101,7 +102,7 @@ async fn next_message<T>(inbox: &mut mpsc::Receiver<T>, is_over: impl Fn() -> bo
     }
 }
 
-/// Sends over one connection until it breaks; why the other end has ended it.
+/// Sends messages over one connection until it ends. Returns the RPC's error, if any.
 async fn stream(
     to: u64,
     sender: &Sender,
@@ -128,7 +129,7 @@ async fn stream(
             Some(first) => Some(first),
             None => next_message(inbox, || is_stranger(to, peers)).await,
         } {
-            // What has come meanwhile goes along.
+            // Batch the messages that are already queued.
             let mut batch = Vec::new();
             let mut size = 0;
             let mut more = Some(message);
@@ -172,12 +173,12 @@ fn pieces(bytes: &[u8]) -> impl Iterator<Item = RaftPart> + '_ {
     })
 }
 
-/// A call of its own; raft is told how it went.
+/// Sends a snapshot in a separate RPC and reports the result to Raft.
 async fn send_snapshot(peers: Peers, channel: Channel, snapshot: Outgoing) {
     let to = snapshot.to;
     let sent = carry_snapshot(channel, snapshot).await;
     if let Err(error) = &sent {
-        tracing::warn!(raft.peer = to, error, "a snapshot did not arrive");
+        tracing::warn!(raft.peer = to, error, "cannot send snapshot");
     }
     if let Some(raft) = peers.raft() {
         raft.sent_snapshot(to, sent.is_ok());
@@ -201,12 +202,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_way_to_a_manager_that_was_let_go_ends_when_nothing_is_left_for_it() {
+    async fn sender_for_removed_peer_stops_after_draining_queue() {
         let (queue, mut inbox) = mpsc::channel(1);
         queue.send("the last word").await.unwrap();
         assert_eq!(next_message(&mut inbox, || true).await, Some("the last word"));
         assert_eq!(next_message(&mut inbox, || true).await, None);
         let more = next_message(&mut inbox, || false);
-        assert!(tokio::time::timeout(QUIET * 2, more).await.is_err(), "it is in the group");
+        assert!(
+            tokio::time::timeout(QUIET * 2, more).await.is_err(),
+            "the sender should keep waiting while the peer is a member"
+        );
     }
 }

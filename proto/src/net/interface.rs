@@ -1,4 +1,4 @@
-//! What Docker's options of a place on a network say of the interface there.
+//! Parses Docker's endpoint driver options into interface settings.
 
 use std::net::IpAddr;
 
@@ -7,22 +7,24 @@ use crate::v1::InterfaceSpec;
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
 const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
 
-/// Reads one option into what is said of an interface.
+/// Applies one endpoint driver option to `interface`.
 ///
 /// # Errors
-/// There is no such option, or no such value of it.
+///
+/// Returns an error if the option is unknown or its value is invalid.
 pub fn set(interface: &mut InterfaceSpec, option: &str, value: &str) -> Result<(), String> {
     match option {
         IFNAME => device_name(value).map(|name| interface.name = name),
         SYSCTLS => sysctls(value).map(|sysctls| interface.sysctls.extend(sysctls)),
-        _ => Err(format!("is unknown; there are {IFNAME} and {SYSCTLS}")),
+        _ => Err(format!("is unknown; valid options: {IFNAME}, {SYSCTLS}")),
     }
 }
 
-/// As the kernel takes them (dev_valid_name).
+/// Validates an interface name by the kernel's rules (dev_valid_name).
 ///
 /// # Errors
-/// It does not take this one.
+///
+/// Returns an error if the name is empty, too long, reserved or contains invalid characters.
 pub fn device_name(text: &str) -> Result<String, String> {
     let is_one = (1..=15).contains(&text.len())
         && !["lo", ".", ".."].contains(&text)
@@ -30,12 +32,12 @@ pub fn device_name(text: &str) -> Result<String, String> {
     match is_one {
         true => Ok(text.to_owned()),
         false => {
-            Err(format!("{text:?} is no name of an interface; want up to 15 letters and digits"))
+            Err(format!("invalid interface name {text:?}: expected up to 15 letters and digits"))
         }
     }
 }
 
-/// `net.ipv4.conf.IFNAME.log_martians=1,…`
+/// Parses a comma-separated list such as `net.ipv4.conf.IFNAME.log_martians=1,…`.
 fn sysctls(text: &str) -> Result<Vec<(String, String)>, String> {
     let one = |text: &str| match text.split_once('=') {
         Some((name, value)) if name.starts_with("net.") && name.contains(".IFNAME.") => {
@@ -46,10 +48,11 @@ fn sysctls(text: &str) -> Result<Vec<(String, String)>, String> {
     text.split(',').map(one).collect()
 }
 
-/// Whether an interface can be so.
+/// Validates interface settings.
 ///
 /// # Errors
-/// What of it can't be.
+///
+/// Returns an error if the name or a link-local address is invalid.
 pub fn check(interface: &InterfaceSpec) -> Result<(), String> {
     if !interface.name.is_empty() {
         device_name(&interface.name)?;
@@ -65,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_those_of_the_interface() {
+    fn parses_endpoint_options() {
         let read = |option: &str, value: &str| {
             let mut interface = InterfaceSpec::default();
             set(&mut interface, option, value).map(|()| interface)

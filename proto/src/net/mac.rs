@@ -1,9 +1,10 @@
-//! Hardware addresses of single interfaces, as people write them.
+//! Parsing and formatting of unicast MAC addresses.
 
-/// Reads `02:42:0a:01:02:03`, also with `-`.
+/// Parses a MAC address such as `02:42:0a:01:02:03`. `-` is also accepted as the separator.
 ///
 /// # Errors
-/// A text of another form, or an address of a group (IEEE 802, "I/G bit").
+///
+/// Returns an error if the address is malformed, all zeros or multicast (IEEE 802, "I/G bit").
 pub fn parse(text: &str) -> Result<[u8; 6], String> {
     let octet = |part: &str| match part.len() {
         1 | 2 => u8::from_str_radix(part, 16).ok(),
@@ -13,12 +14,12 @@ pub fn parse(text: &str) -> Result<[u8; 6], String> {
     match octets.and_then(|octets| <[u8; 6]>::try_from(octets).ok()) {
         Some(octets) if octets[0] & 1 == 0 && octets != [0; 6] => Ok(octets),
         _ => Err(format!(
-            "{text:?} is no hardware address of one interface, as 02:42:0a:01:02:03 is"
+            "invalid MAC address {text:?}: expected a unicast address such as 02:42:0a:01:02:03"
         )),
     }
 }
 
-/// The usual form.
+/// Formats a MAC address as colon-separated lowercase hex.
 #[must_use]
 pub fn text(octets: [u8; 6]) -> String {
     octets.map(|octet| format!("{octet:02x}")).join(":")
@@ -29,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_of_one_interface() {
+    fn accepts_only_unicast_addresses() {
         assert_eq!(parse("02-42-AC-11-00-2").map(text).as_deref(), Ok("02:42:ac:11:00:02"));
         for wrong in [
             "",

@@ -1,69 +1,77 @@
-//! Where a container's output goes: the drivers that nodes have, and their options.
+//! Supported log drivers and their options.
 
 use std::collections::BTreeMap;
 
 use crate::ByteSize;
 
-/// By Docker's names.
+/// Names of the supported log drivers, as in Docker.
 pub const DRIVERS: [&str; 4] = ["json-file", "local", "journald", "none"];
 
-/// Docker's others, which send a log to another machine.
+/// Docker's remote log drivers, which are not supported.
 const SENDING: [&str; 8] =
     ["awslogs", "etwlogs", "fluentd", "gcplogs", "gelf", "logentries", "splunk", "syslog"];
 
-/// Whether a node has that driver; an empty name is the usual one.
+/// Validates a log driver name. An empty name selects the default driver.
 ///
 /// # Errors
-/// It has not; names those that it has.
+///
+/// Returns an error listing the valid drivers if `name` is not supported.
 pub fn driver(name: &str) -> Result<(), String> {
     if name.is_empty() || DRIVERS.contains(&name) {
         return Ok(());
     }
     let known = DRIVERS.join(", ");
     if SENDING.contains(&name) {
-        let want = "take journald and have the host forward its journal";
-        return Err(format!("nodes can't send logs by {name} yet; {want}; there are {known}"));
+        let want = "use journald and forward the host's journal";
+        return Err(format!(
+            "log driver {name} is not supported yet; {want}; valid values: {known}"
+        ));
     }
-    Err(format!("log driver {name:?} is unknown; there are {known}"))
+    Err(format!("log driver {name:?} is unknown; valid values: {known}"))
 }
 
-/// Bytes of one file of a log.
+/// Parses the `max-size` option: the maximum size of a log file in bytes.
 ///
 /// # Errors
-/// The text is no size.
+///
+/// Returns an error if `text` is not a valid size.
 pub fn max_size(text: &str) -> Result<u64, String> {
     let size: ByteSize = text.parse().map_err(|error| format!("{error}"))?;
     Ok(size.0.max(1))
 }
 
-/// Files of a log.
+/// Parses the `max-file` option: the number of log files to keep.
 ///
 /// # Errors
-/// The text is no number of them.
+///
+/// Returns an error unless `text` is a number from 1 to 100.
 pub fn max_file(text: &str) -> Result<u32, String> {
     let files = text.parse().ok().filter(|files| (1..=100).contains(files));
-    files.ok_or_else(|| format!("{text:?} is not from 1 to 100"))
+    files.ok_or_else(|| format!("{text:?} must be between 1 and 100"))
 }
 
-/// Whether a driver takes that option.
+/// Validates a log driver option.
 ///
 /// # Errors
-/// It does not, or not with that value.
+///
+/// Returns an error if the driver does not support the option or the value is invalid.
 pub fn option(driver: &str, name: &str, value: &str) -> Result<(), String> {
     match name {
         "max-size" => max_size(value).map(drop),
         "max-file" => max_file(value).map(drop),
         "tag" if driver == "journald" => Ok(()),
         "labels" | "env" => Ok(()),
-        // What the file is packed in is the node's to choose.
+        // Accepted for compatibility; the node decides on compression.
         "compress" if matches!(value, "true" | "false") => Ok(()),
-        _ => Err("is unknown; there are max-size, max-file, labels, env, and tag for journald"
-            .to_owned()),
+        _ => {
+            Err("is unknown; valid options: max-size, max-file, labels, env, and tag for journald"
+                .to_owned())
+        }
     }
 }
 
-/// What a log tells of its container besides the lines: the labels and variables that the driver's options `labels`
-/// and `env` name, parted by commas, as far as the container has them.
+/// Returns the extra attributes for log entries: the container labels and environment variables
+/// listed in the comma-separated `labels` and `env` options.
 #[must_use]
 pub fn attributes(
     options: &BTreeMap<String, String>,
@@ -88,10 +96,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drivers_and_options_are_dockers_and_others_refused() {
+    fn validates_drivers_and_options() {
         assert!(driver("").is_ok() && driver("local").is_ok());
         assert!(driver("pigeon").unwrap_err().contains("json-file"));
-        assert!(driver("syslog").unwrap_err().contains("take journald"));
+        assert!(driver("syslog").unwrap_err().contains("use journald"));
         for (driver, name, value, is_known) in [
             ("", "max-size", "10m", true),
             ("", "max-size", "much", false),
@@ -107,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_tells_the_labels_and_variables_that_it_was_asked_for() {
+    fn attributes_include_requested_labels_and_env() {
         let map = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
             pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };

@@ -1,15 +1,15 @@
-//! Placeholders that are filled in for each task, in the form that Docker's templates have for
-//! services (docker service create, "Create services using templates"; docker config create,
-//! "--template-driver").
+//! Per-task template expansion in Docker's syntax (docker service create, "Create services using
+//! templates"; docker config create, "--template-driver").
 
-/// What placeholders stand for.
+/// Provides the values for template placeholders.
 pub trait Facts {
-    /// The value of `.Task.Slot` and the like; none for one that there is not.
+    /// Returns the value of a field such as `.Task.Slot`, or `None` if the field is unknown.
     fn field(&self, name: &str) -> Option<String>;
-    /// The value of `env "NAME"` and the like.
+    /// Evaluates a function call such as `env "NAME"`.
     ///
     /// # Errors
-    /// Why it can't be had.
+    ///
+    /// Returns an error if the value is unavailable.
     fn call(&self, function: &str, argument: &str) -> Result<String, String>;
 }
 
@@ -25,15 +25,17 @@ const FIELDS: [&str; 9] = [
     ".Task.Slot",
 ];
 
-/// What Go's templates take for space.
+/// Whitespace characters in Go templates.
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
-/// What an error shows of a placeholder: it may be part of a secret by mistake.
+/// Maximum number of placeholder characters quoted in an error, since the text may be part of a
+/// secret.
 const SHOWN: usize = 40;
 
-/// The text with its placeholders filled in. `{{-` and `-}}` take the space before and after away.
+/// Expands the placeholders in `text`. `{{-` and `-}}` trim the adjacent whitespace.
 ///
 /// # Errors
-/// One that means nothing, or is not closed.
+///
+/// Returns an error if a placeholder is unknown, unterminated or cannot be evaluated.
 pub fn expand(text: &str, facts: &impl Facts) -> Result<String, String> {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
@@ -59,8 +61,8 @@ pub fn expand(text: &str, facts: &impl Facts) -> Result<String, String> {
     Ok(expanded)
 }
 
-/// Whether a text has a placeholder of a service, node or task. Others are some program's own templates, or no
-/// templates at all.
+/// Returns whether `text` contains a service, node or task placeholder. Other uses of `{{` may be
+/// the application's own templates.
 #[must_use]
 pub fn is_meant(text: &str) -> bool {
     text.split("{{").skip(1).any(|inner| {
@@ -69,10 +71,11 @@ pub fn is_meant(text: &str) -> bool {
     })
 }
 
-/// Whether all placeholders of the text mean something, whatever task it is for.
+/// Validates the placeholders in `text` independently of any task.
 ///
 /// # Errors
-/// The first that means nothing, or is not closed.
+///
+/// Returns an error for the first unknown or unterminated placeholder.
 pub fn check(text: &str) -> Result<(), String> {
     struct Any;
 
@@ -93,12 +96,15 @@ fn value(placeholder: &str, facts: &impl Facts) -> Result<String, String> {
     let shown: String = placeholder.chars().take(SHOWN).collect();
     if placeholder.starts_with('.') {
         return facts.field(placeholder).ok_or_else(|| {
-            format!("template: {{{{{shown}}}}} is unknown; there are {}", FIELDS.join(", "))
+            format!(
+                "template: {{{{{shown}}}}} is unknown; valid placeholders: {}",
+                FIELDS.join(", ")
+            )
         });
     }
     let call = placeholder.split_once(SPACE).and_then(|(function, argument)| {
         let argument = argument.trim_start_matches(SPACE);
-        // One argument, and nothing in it that would have to be read as Go reads it.
+        // Only a single argument without Go escape sequences is supported.
         let quoted = |quote: char| {
             let inner = argument.strip_prefix(quote)?.strip_suffix(quote)?;
             (!inner.contains([quote, '\\'])).then_some(inner)
@@ -110,8 +116,8 @@ fn value(placeholder: &str, facts: &impl Facts) -> Result<String, String> {
             facts.call(function, argument).map_err(|error| format!("template: {error}"))
         }
         _ => Err(format!(
-            "template: {{{{{shown}}}}} is unknown; there are {}, env \"NAME\", secret \"NAME\" and \
-             config \"NAME\"",
+            "template: {{{{{shown}}}}} is unknown; valid placeholders: {}, env \"NAME\", secret \
+             \"NAME\" and config \"NAME\"",
             FIELDS.join(", ")
         )),
     }
@@ -137,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn placeholders_are_filled_in() {
+    fn expands_placeholders() {
         for (text, expected) in [
             ("", ""),
             ("no braces { here }", "no braces { here }"),
@@ -155,9 +161,9 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_told() {
+    fn reports_invalid_placeholders() {
         for (text, words) in [
-            ("{{.Task.Colour}}", "{{.Task.Colour}} is unknown; there are .Service.ID"),
+            ("{{.Task.Colour}}", "{{.Task.Colour}} is unknown; valid placeholders: .Service.ID"),
             ("{{range .Tasks}}", "is unknown"),
             ("{{env HOME}}", "is unknown"),
             ("{{}}", "is unknown"),
@@ -176,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn whether_it_means_something_is_known_without_a_task() {
+    fn validates_without_task_context() {
         assert_eq!(check("{{.Node.Hostname}} {{env \"HOME\"}} {{secret `none`}} }}"), Ok(()));
         for wrong in ["{{.Task.Colour}}", "{{range .Tasks}}", "{{.Task.Slot"] {
             assert!(check(wrong).is_err(), "{wrong}");
@@ -184,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn little_is_shown_of_what_may_be_secret() {
+    fn errors_truncate_possible_secrets() {
         let key = "k".repeat(200);
         for text in [format!("{{{{{key}}}}}"), format!("{{{{ {key}")] {
             let error = expand(&text, &Example).unwrap_err();

@@ -1,18 +1,20 @@
-//! The options of a tmpfs, as `--tmpfs TARGET:OPTIONS` and compose files have them.
+//! Parses tmpfs options from `--tmpfs TARGET:OPTIONS` and compose files.
 
 use crate::ByteSize;
 use crate::v1::Mount;
 
-/// All that there are.
-const KNOWN: &str = "size=, mode=, uid=, gid=, nr_inodes=, nr_blocks=, ro, rw, and with or without \"no\" before them \
-                     exec, suid, dev, atime, diratime, relatime and strictatime";
-/// Each also with `no` before it, which is so of the first three unless somebody says otherwise (mount(8)).
+/// List of valid options for error messages.
+const KNOWN: &str = "size=, mode=, uid=, gid=, nr_inodes=, nr_blocks=, ro, rw, [no]exec, [no]suid, [no]dev, \
+     [no]atime, [no]diratime, [no]relatime, [no]strictatime";
+/// Mount flags that can be negated with a `no` prefix (mount(8)). The first three are negated by
+/// default.
 const FLAGS: [&str; 7] = ["exec", "suid", "dev", "atime", "diratime", "relatime", "strictatime"];
 
-/// Adds an option to the mount; of two that say the opposite, the last holds.
+/// Applies one option to a tmpfs mount. If options conflict, the last wins.
 ///
 /// # Errors
-/// It is unknown, or its value is none.
+///
+/// Returns an error if the option is unknown or its value is invalid.
 pub fn set(mount: &mut Mount, option: &str) -> Result<(), String> {
     let (name, value) = match option.split_once('=') {
         Some((name, value)) => (name, Some(value)),
@@ -20,7 +22,7 @@ pub fn set(mount: &mut Mount, option: &str) -> Result<(), String> {
     };
     match (name, value) {
         ("ro" | "rw", None) => mount.read_only = name == "ro",
-        // Of the memory that the host has.
+        // A percentage of the host's memory.
         ("size", Some(size)) if is_share(size) => {
             mount.tmpfs_size_bytes = 0;
             put(mount, name, option.to_owned());
@@ -33,28 +35,28 @@ pub fn set(mount: &mut Mount, option: &str) -> Result<(), String> {
         ("mode", Some(mode)) => {
             let parsed = u32::from_str_radix(mode, 8).ok().filter(|mode| *mode <= 0o7777);
             mount.tmpfs_mode = parsed.ok_or_else(|| {
-                format!("{mode:?} is not a file's mode; want octal digits such as 1777")
+                format!("invalid file mode {mode:?}: expected octal digits such as 1777")
             })?;
         }
         ("uid" | "gid" | "nr_inodes" | "nr_blocks", Some(number)) => {
             let number: u32 =
-                number.parse().map_err(|_| format!("{name}: {number:?} is no number"))?;
+                number.parse().map_err(|_| format!("{name}: {number:?} is not a number"))?;
             put(mount, name, format!("{name}={number}"));
         }
         (flag, None) if FLAGS.contains(&flag.strip_prefix("no").unwrap_or(flag)) => {
             put(mount, flag.strip_prefix("no").unwrap_or(flag), flag.to_owned());
         }
-        _ => return Err(format!("unknown option {option:?}; there are {KNOWN}")),
+        _ => return Err(format!("unknown option {option:?}; valid options: {KNOWN}")),
     }
     Ok(())
 }
 
-/// `50%`.
+/// Returns whether `size` is a percentage such as `50%`.
 fn is_share(size: &str) -> bool {
     size.strip_suffix('%').is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
-/// In the place of what was said of the same.
+/// Adds `option`, replacing any earlier setting of `name`.
 fn put(mount: &mut Mount, name: &str, option: String) {
     let about = |own: &str| {
         let own = own.split('=').next().unwrap_or_default();
@@ -69,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_dockers_and_the_last_holds() {
+    fn parses_docker_options_and_last_wins() {
         let read = |text: &str| {
             let mut mount = Mount::default();
             text.split(',').try_for_each(|option| set(&mut mount, option)).map(|()| mount)

@@ -1,4 +1,4 @@
-//! Single addresses of a network.
+//! Allocation and validation of individual IP addresses.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,7 +11,8 @@ use super::pool::{self, Pool};
 use crate::network;
 use crate::store::{Key, Network, Store};
 
-/// The first free address of the pool after the cursor, round and round. The cursor moves on to it.
+/// Returns the first free address at or after `cursor`, wrapping around, and advances the cursor
+/// past it.
 pub(super) fn next_free(
     pool: &Pool,
     cursor: &mut u32,
@@ -28,7 +29,8 @@ pub(super) fn next_free(
     None
 }
 
-/// The IPv4 address that is asked for, be it by the IPv6 one that goes with it; empty: any.
+/// Returns the requested static IPv4 address, deriving it from the IPv6 address if necessary.
+/// Returns an empty string if none was requested.
 pub(crate) fn wanted(network: &Network, wanted: &NetworkAttachmentSpec) -> Result<String, String> {
     let (address, text) = (&wanted.address, &wanted.address6);
     if text.is_empty() {
@@ -44,13 +46,15 @@ pub(crate) fn wanted(network: &Network, wanted: &NetworkAttachmentSpec) -> Resul
         return Err(format!("address {second} is not in network {name} ({subnet6})"));
     }
     if network.gateway.and_then(|gateway| network.second(gateway)) == Some(second) {
-        return Err(format!("address {second} of network {name} is its gateway's"));
+        return Err(format!("address {second} of network {name} is the gateway address"));
     }
     if second == subnet6.network() {
-        return Err(format!("address {second} of network {name} is no host's"));
+        return Err(format!("address {second} of network {name} is not a host address"));
     }
     let Some(first) = network.first(second) else {
-        return Err(format!("address {second} of network {name} goes with none of {subnet}"));
+        return Err(format!(
+            "address {second} of network {name} has no corresponding address in {subnet}"
+        ));
     };
     if address.is_empty() || address.parse() == Ok(first) {
         return Ok(first.to_string());
@@ -58,13 +62,14 @@ pub(crate) fn wanted(network: &Network, wanted: &NetworkAttachmentSpec) -> Resul
     let follows = address.parse().ok().and_then(|address| network.second(address));
     Err(match follows {
         Some(follows) => format!(
-            "address {second} of network {name} goes with {first}; with {address} goes {follows}"
+            "address {second} of network {name} is paired with {first}; the IPv6 address for \
+             {address} is {follows}"
         ),
         None => format!("address {address} is not in network {name} ({subnet})"),
     })
 }
 
-/// The address that a compose file asks for, when it may be given.
+/// Parses a requested static address and checks that it is available.
 pub(super) fn fixed(
     view: &Store,
     network: &Network,
@@ -81,10 +86,10 @@ pub(super) fn fixed(
     if let Some(IpNet::V4(subnet)) = network.subnet
         && [subnet.network(), subnet.broadcast()].map(IpAddr::V4).contains(&address)
     {
-        return Err(format!("address {address} of network {name} is no host's"));
+        return Err(format!("address {address} of network {name} is not a host address"));
     }
     if network.gateway == Some(address) {
-        return Err(format!("address {address} of network {name} is its gateway's"));
+        return Err(format!("address {address} of network {name} is the gateway address"));
     }
     if let Some(purpose) = pool::reserved_for(network, address) {
         return Err(format!("address {address} of network {name} is reserved for {purpose}"));
@@ -94,12 +99,12 @@ pub(super) fn fixed(
         return Err(format!("address {address} of network {name} is held by {holder}"));
     }
     if given.contains(&(network.id, address)) {
-        return Err(format!("address {address} of network {name} is given to another task"));
+        return Err(format!("address {address} of network {name} is allocated to another task"));
     }
     Ok(address)
 }
 
-/// By a name that people know, where it has one.
+/// Describes the holder of an address, by name if possible.
 fn holder_of(view: &Store, holder: Key) -> String {
     match holder {
         Key::Container(id) => view.container(id).map(|one| network::holder_of(view, one)),

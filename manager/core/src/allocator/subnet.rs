@@ -1,5 +1,5 @@
-//! Address ranges of networks: the one asked for, or the next of the cluster's pool that overlaps
-//! no other network and no route of any node's host.
+//! Allocates IPv4 subnets: the requested subnet, or the next subnet in the cluster's pools that
+//! overlaps no other network or host route.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -11,19 +11,20 @@ use super::host_routes::{self, Routed};
 use super::{SHARED, subnet6};
 use crate::store::{Network, Node, Store};
 
-/// Where networks without a subnet of their own get one from: of the first that has room. A host may have a
-/// route to all of 10.0.0.0/8.
+/// Default address pools in order of preference. Several are needed because a host may route all of
+/// 10.0.0.0/8.
 const POOLS: [Ipv4Net; 3] = [
     Ipv4Net::new_assert(Ipv4Addr::new(10, 208, 0, 0), 12),
     Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 12),
     Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 0, 0), 16),
 ];
-/// 1,021 addresses for tasks and services in each.
+/// Prefix length of allocated subnets, which leaves 1,021 addresses for tasks and services.
 const PREFIX_LENGTH: u8 = 22;
-/// Of the network that all services of no stack share; where there is no room, it is like the others.
+/// Preferred prefix length of the default network shared by services outside stacks. Falls back to
+/// `PREFIX_LENGTH`.
 const SHARED_PREFIX_LENGTH: u8 = 16;
 
-/// What a network is given.
+/// The subnets and gateway allocated to a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Given {
     subnet: Ipv4Net,
@@ -32,14 +33,14 @@ pub(crate) struct Given {
 }
 
 impl Given {
-    /// The network with it.
+    /// Returns `network` with this allocation applied.
     pub(crate) fn of(self, network: Network) -> Network {
         let Self { subnet, gateway, subnet6 } = self;
         Network { subnet: Some(subnet.into()), gateway: Some(gateway), subnet6, ..network }
     }
 }
 
-/// What the network can be given, or why it can't have addresses.
+/// Chooses and validates the subnets and gateway for a network.
 pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, String> {
     let name = &spec.name;
     let subnet = if spec.subnet.is_empty() {
@@ -48,7 +49,7 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, String>
         let found = shared.or_else(|| ranges.free(PREFIX_LENGTH));
         found.or_else(|| ranges.least_routed()).ok_or_else(|| {
             let pools = POOLS.map(|pool| pool.to_string()).join(", ");
-            format!("network {name}: every range of {pools} is taken; give it a subnet")
+            format!("network {name}: no free subnet in {pools}; specify a subnet")
         })?
     } else {
         let Ok(subnet) = spec.subnet.parse::<Ipv4Net>() else {
@@ -57,8 +58,8 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, String>
         };
         if subnet.prefix_len() > 30 || !is_usable(subnet) {
             return Err(format!(
-                "network {name}: {subnet} can't be a network's: want a range of /30 or \
-                                wider of addresses that hosts may have"
+                "network {name}: invalid subnet {subnet}: expected a /30 or larger range of \
+                 usable unicast addresses"
             ));
         }
         if let Some(other) = overlap(store, spec, subnet.into()) {
@@ -77,18 +78,19 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, String>
     let Some(gateway) = gateway else {
         let gateway = &spec.gateway;
         return Err(format!(
-            "network {name}: gateway {gateway:?} is no host's address in {subnet}"
+            "network {name}: gateway {gateway:?} is not a host address in {subnet}"
         ));
     };
     let subnet6 = subnet6::choose(store, spec).map_err(|why| format!("network {name}: {why}"))?;
     Ok(Given { subnet, gateway: gateway.into(), subnet6 })
 }
 
-/// How many ranges of each pool are looked at when hosts have routes to all of them.
+/// Maximum number of subnets per pool to compare when all of them overlap host routes.
 const LOOKED_AT: usize = 64;
 
-/// The pools' ranges for a network. All nodes send what is for a range to its containers, and a worker says by itself which
-/// routes it has: so those choose within the first pool that the managers' leave room in, and nowhere else.
+/// Candidate subnets for a network. All nodes route an allocated subnet to containers, and workers'
+/// routes are self-reported and untrusted. Workers may therefore only influence the choice within
+/// the first pool that the managers' routes leave available.
 struct Ranges<'a> {
     store: &'a Store,
     spec: &'a NetworkSpec,
@@ -100,18 +102,19 @@ impl<'a> Ranges<'a> {
         Self { store, spec, by_managers: Routed::by_managers(store) }
     }
 
-    /// Those of a pool that no other network has a part of.
+    /// Returns the subnets of `pool` that overlap no other network.
     fn unused(&self, pool: Ipv4Net, length: u8) -> impl Iterator<Item = Ipv4Net> {
         in_turn(self.store, pool.subnets(length).into_iter().flatten(), length - pool.prefix_len())
             .filter(|range| network_at(self.store, self.spec, (*range).into()).is_none())
     }
 
-    /// Of those, what no manager has a route to.
+    /// Returns the unused subnets of `pool` that overlap no manager's routes.
     fn open(&self, pool: Ipv4Net, length: u8) -> impl Iterator<Item = Ipv4Net> {
         self.unused(pool, length).filter(|range| !self.by_managers.overlaps(*range))
     }
 
-    /// One that no node has a route to. Where workers have to a whole pool, it can be the first of the next.
+    /// Finds a subnet that overlaps no node's routes. If workers' routes cover a whole pool, only
+    /// the first subnet of the next pool is tried.
     fn free(&self, length: u8) -> Option<Ipv4Net> {
         let pools = POOLS.into_iter().map(|pool| self.open(pool, length).peekable());
         let mut pools = pools.filter_map(|mut ranges| ranges.peek().is_some().then_some(ranges));
@@ -119,8 +122,9 @@ impl<'a> Ranges<'a> {
         pools.next()?.chain(pools.flatten().take(1)).find(|range| !routed.overlaps(*range))
     }
 
-    /// Where routes of some hosts cover those, as one to a VPN can, the others still have networks: the range that the
-    /// fewest nodes have a route to. Those refuse its tasks when it does them harm.
+    /// Returns the subnet that overlaps routes on the fewest nodes. This fallback keeps one host's
+    /// VPN routes from blocking the whole cluster. Affected nodes reject the network's tasks if the
+    /// overlap is harmful.
     fn least_routed(&self) -> Option<Ipv4Net> {
         let open = |pool| self.open(pool, PREFIX_LENGTH).take(LOOKED_AT).collect::<Vec<_>>();
         let unused = |pool| self.unused(pool, PREFIX_LENGTH).take(LOOKED_AT);
@@ -133,9 +137,10 @@ impl<'a> Ranges<'a> {
     }
 }
 
-/// A pool's `1 << bits` ranges, in the order in which they are given: from the first on. But a node that is down still has the
-/// networks that have gone since, and its containers would be on the next one with that range. So until it is back the order
-/// begins in the upper half, and each time elsewhere.
+/// Returns a pool's `1 << bits` subnets in allocation order, normally from the first. A node that
+/// is down may still run containers on deleted networks, which would join any new network that
+/// reuses the subnet. While any node is down, the order therefore starts at a varying offset in the
+/// upper half.
 pub(super) fn in_turn<T>(
     store: &Store,
     ranges: impl Iterator<Item = T> + Clone,
@@ -147,7 +152,8 @@ pub(super) fn in_turn<T>(
     ranges.clone().skip(first).chain(ranges.take(first))
 }
 
-/// No loopback, multicast, link-local or other addresses that are not a host's on a network (RFC 6890).
+/// Returns whether the subnet avoids loopback, multicast, link-local and other special-purpose
+/// ranges (RFC 6890).
 fn is_usable(subnet: Ipv4Net) -> bool {
     let ends = [subnet.network(), subnet.broadcast()];
     ends.iter().all(|address| {
@@ -159,7 +165,7 @@ fn is_usable(subnet: Ipv4Net) -> bool {
     })
 }
 
-/// Whose addresses the range has too.
+/// Describes a network or host route that overlaps `subnet`, if any.
 pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Option<String> {
     let route = || {
         let (node, route) = routes(store, subnet).next()?;
@@ -172,7 +178,7 @@ fn overlaps(one: &IpNet, other: &IpNet) -> bool {
     one.contains(other) || other.contains(one)
 }
 
-/// The network that has some of the range.
+/// Describes another network that overlaps `subnet`, if any.
 pub(super) fn network_at(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Option<String> {
     let others = store.networks().filter(|network| network.spec.name != spec.name);
     for other in others {
@@ -184,7 +190,7 @@ pub(super) fn network_at(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Op
     None
 }
 
-/// Nodes whose hosts have a route into the range, each with the first of them.
+/// Returns the nodes with a host route that overlaps `subnet`, each with its first such route.
 fn routes(store: &Store, subnet: IpNet) -> impl Iterator<Item = (&Arc<Node>, IpNet)> {
     store.nodes().filter_map(move |node| {
         let route = host_routes::routes(node).find(|route| overlaps(route, &subnet));

@@ -1,5 +1,5 @@
-//! IPv6 ranges of networks: the one asked for, or the next of the cluster's own that overlaps no other
-//! network and no route of any node's host.
+//! Allocates IPv6 subnets: the requested subnet, or the next subnet in the cluster's prefix that
+//! overlaps no other network or host route.
 
 use std::net::Ipv6Addr;
 
@@ -11,10 +11,10 @@ use super::host_routes::Routed;
 use super::subnet::{in_turn, network_at, overlap};
 use crate::store::Store;
 
-/// Of the cluster's range; the length that everybody gives a network (RFC 4291, section 2.5.4).
+/// Prefix length of allocated subnets (RFC 4291, section 2.5.4).
 const PREFIX_LENGTH: u8 = 64;
 
-/// The network's range, none for one without IPv6; or why it can't have one.
+/// Chooses the network's IPv6 subnet. Returns `None` if IPv6 is disabled.
 pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net>, String> {
     let asked = dual_stack::asked(spec).map_err(|error| format!("subnet6: {error}"))?;
     if let Some(subnet) = asked {
@@ -32,15 +32,15 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
         in_turn(store, ranges, PREFIX_LENGTH - pool.prefix_len())
             .find(|one| !routed.overlaps(*one) && network_at(store, spec, (*one).into()).is_none())
     };
-    // A worker's route to all of it takes no network from the others.
+    // A worker whose routes cover the whole pool must not block allocation.
     match free(Routed::by(store.nodes())).or_else(|| free(Routed::by_managers(store))) {
         Some(free) => Ok(Some(free)),
-        None => Err(format!("subnet6: every range of the cluster's {pool} is taken")),
+        None => Err(format!("subnet6: no free subnet in the cluster's pool {pool}")),
     }
 }
 
-/// The cluster's own range: a /48 of fd00::/8 whose global id is random (RFC 4193, section 3.2), as
-/// the cluster's id is that it is made of, and always the same.
+/// Returns the cluster's unique local /48 in fd00::/8 (RFC 4193, section 3.2). The global ID is a
+/// hash of the random cluster ID, so it is stable.
 fn pool(store: &Store) -> Ipv6Net {
     let cluster = store.cluster().map(|cluster| cluster.state.id.as_str()).unwrap_or_default();
     // 64-bit FNV-1a, folded to 40 bits.
@@ -70,7 +70,8 @@ mod tests {
         cluster
     }
 
-    /// Makes a network that asks for the range, and has the allocator look.
+    /// Creates a network that requests `subnet6`, runs the allocator and returns the allocated
+    /// subnet.
     fn given(cluster: &mut Cluster, number: u128, subnet6: &str) -> Option<Ipv6Net> {
         let net = network(number, &format!("net-{number}"), "");
         let id = net.id;
@@ -81,20 +82,20 @@ mod tests {
     }
 
     #[test]
-    fn the_clusters_own_ranges_are_unique_local_and_its_own() {
+    fn default_subnets_are_unique_local_and_per_cluster() {
         let ula: Ipv6Net = "fd00::/8".parse().unwrap();
         let mut first = BTreeSet::new();
         for id in ["", "0", "3wrqbqs1eyjbajtsgqc5tj8nm", "3wrqbqs1eyjbajtsgqc5tj8nn"] {
             let subnet = given(&mut cluster(id), 1, "").unwrap();
             assert!(ula.contains(&subnet) && subnet.prefix_len() == 64, "{subnet}");
-            assert_eq!(given(&mut cluster(id), 1, ""), Some(subnet), "always the same");
+            assert_eq!(given(&mut cluster(id), 1, ""), Some(subnet), "allocation is deterministic");
             first.insert(subnet);
         }
         assert_eq!(first.len(), 4, "{first:?}");
     }
 
     #[test]
-    fn a_worker_with_routes_to_everything_takes_no_network_from_the_others() {
+    fn worker_routes_cannot_block_allocation() {
         let mut cluster = cluster("a");
         let mut host = node(1);
         let many = (0..50_000).map(|number| format!("2001:db8:{number:x}::/64"));
@@ -104,17 +105,17 @@ mod tests {
     }
 
     #[test]
-    fn no_two_networks_and_no_hosts_route_have_an_address_in_common() {
+    fn subnets_avoid_other_networks_and_host_routes() {
         let mut cluster = cluster("a");
         let pool = pool(&cluster.store);
         let mut own = pool.subnets(64).unwrap();
         let (first, second, third) =
             (own.next().unwrap(), own.next().unwrap(), own.next().unwrap());
         let mut host = node(1);
-        // The default route covers everything and forbids nothing.
+        // The default route is ignored.
         host.description.host_routes = vec!["::/0".to_owned(), second.to_string()];
         cluster.put(host);
-        // Inside of what would be the next.
+        // Request part of the subnet that would be allocated next.
         let asked = Ipv6Net::new(third.network(), 112).unwrap();
         assert_eq!(given(&mut cluster, 1, ""), Some(first));
         assert_eq!(given(&mut cluster, 2, &asked.to_string()), Some(asked));
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_without_ipv6_has_no_range() {
+    fn ipv4_only_network_gets_no_ipv6_subnet() {
         let mut cluster = cluster("a");
         let net = network(1, "net", "10.9.0.0/24");
         let id = net.id;

@@ -1,12 +1,12 @@
-//! How a service's tasks are brought from one spec to the next: how many slots may begin now, when
-//! a replaced one counts as good, and what happens when too many fail.
+//! Drives rolling updates: how many slots may start updating, when a replacement counts as
+//! successful, and what happens when too many fail.
 //!
-//! At any time no more slots than the parallelism are without a running task because of the update. A
-//! slot has its place among them until its new task runs well, also when one has failed and another is
-//! tried; after the progress deadline it is passed over.
+//! An update never leaves more slots without a running task than its parallelism. A slot counts
+//! against that limit until its new task runs successfully, including across retries, or until the
+//! progress deadline passes.
 //!
-//! All is read from the tasks and from [`UpdateStatus`], but for how long a task has been running and
-//! a slot's tasks have been failing, which the leader remembers.
+//! All inputs come from the tasks and [`UpdateStatus`], except for running and failure durations,
+//! which the leader tracks in memory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,24 +29,24 @@ use crate::store::{Changes, Revision, Service, Slot, Store, Task, container_name
 const MONITOR: Duration = Duration::from_secs(5);
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 
-/// What the slots of a service may do now.
+/// The update actions allowed for a service in this pass.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) budget: Budget,
-    /// The new task runs before the old one stops.
+    /// Whether new tasks start before old tasks stop.
     pub(super) start_first: bool,
-    /// A task of the newest spec runs well.
+    /// Whether a task of the current spec is running successfully.
     pub(super) is_proven: bool,
-    /// No update goes on, and none is paused.
+    /// Whether no update is in progress or paused.
     pub(super) is_updated: bool,
-    /// When this may be otherwise although nothing has happened.
+    /// Time at which the plan may change without any event.
     pub(super) wake_at: Option<SystemTime>,
 }
 
-/// What is asked of an update, with the defaults filled in.
+/// An update config with defaults applied.
 struct Rules {
     parallelism: usize,
-    /// A slot keeps its place for so long after its task has started to run.
+    /// How long a slot still counts against the parallelism after its new task starts running.
     pace: Duration,
     monitor: Duration,
     deadline: Duration,
@@ -78,38 +78,39 @@ impl Rules {
     }
 }
 
-/// Where a slot is on its way to the newest spec.
+/// A slot's progress toward the current spec.
 #[derive(Debug)]
 enum Stage {
-    /// It has no task at all yet.
+    /// The slot has no task yet.
     Empty,
-    /// It has had none of the newest spec.
+    /// The slot has not started updating.
     Old,
-    /// Its new task is on its way; look again then.
+    /// The new task is in progress. Check again at the given time.
     Busy(SystemTime),
-    /// Its new task runs well.
+    /// The new task is running successfully.
     Good,
-    /// Its new task failed: in words, and when the one after it is good, if that runs.
+    /// The new task failed. Holds the error and, if a retry is running, the end of its monitor
+    /// period.
     Failed(String, Option<SystemTime>),
-    /// Its new task has not come to run in time: in words.
+    /// The new task missed the progress deadline. Holds the error.
     Overdue(String),
 }
 
-/// What is known of all slots together.
+/// Update progress summed over all slots.
 #[derive(Debug, Default)]
 struct Census {
     slots: usize,
     old: usize,
     busy: usize,
-    /// Slots that have no task but new ones, which do not run well yet.
+    /// Slots without a running old task whose new task has not succeeded yet.
     down: usize,
-    /// Busy ones whose older task still runs.
+    /// Updating slots whose old task is still running.
     preparing: usize,
-    /// The same of those whose new task has failed.
+    /// Slots whose new task failed and whose old task is still running.
     retrying: BTreeSet<Slot>,
     empty: usize,
     good: usize,
-    /// Good for the monitor time, and not yet for the delay.
+    /// Slots that have passed the monitor period but not the update delay.
     pacing: usize,
     failed: Vec<String>,
     overdue: Vec<String>,
@@ -125,8 +126,8 @@ struct Updater<'a> {
     is_going: bool,
 }
 
-/// Decides, and states what becomes of the service. None when it is rolled back: its spec is
-/// another then.
+/// Plans the next update step and records changes to the update status. Returns `None` if it starts
+/// a rollback, which changes the spec.
 pub(super) fn plan(
     store: &Store,
     service: &Service,
@@ -250,7 +251,7 @@ impl Updater<'_> {
         task.spec_version == self.service.spec_version
     }
 
-    /// Made in the course of this update.
+    /// Returns whether the task was created by this update.
     fn is_of_update(&self, task: &Task) -> bool {
         task.meta.created_version >= self.service.update.started_version
     }
@@ -274,12 +275,12 @@ impl Updater<'_> {
             }
             return match slots::last(self.service, tasks) {
                 None => Stage::Empty,
-                // It has done what it was for.
+                // The task completed as intended.
                 Some(last) if self.is_current(last) && is_done(last) => Stage::Good,
                 Some(last) if self.is_current(last) && self.is_given_up(last) => {
                     Stage::Failed(explain(last), None)
                 }
-                // It ended by itself, or where it was is gone: another is made.
+                // The task exited or its node was lost, and it will be replaced.
                 Some(last) if self.is_current(last) => Stage::Busy(self.now + self.rules.deadline),
                 Some(_) => Stage::Old,
             };
@@ -305,7 +306,7 @@ impl Updater<'_> {
         if let Some(words) = failure() {
             return Stage::Failed(words, None);
         }
-        // One after the other that ended soon: they have had the time together.
+        // Consecutive short-lived tasks share one deadline.
         let mut first = current;
         for task in of_update().rev().skip_while(|task| task.id != current.id) {
             first = task;
@@ -324,13 +325,13 @@ impl Updater<'_> {
         Stage::Overdue(format!("{} within {deadline} s", stuck(current)))
     }
 
-    /// What it had last of the newest spec has ended for good.
+    /// Returns whether the slot has no current task and will not be restarted.
     fn gets_no_other(&self, tasks: &[&Arc<Task>]) -> bool {
         let last = slots::last(self.service, tasks);
         self.current(tasks).is_none() && last.is_some_and(|last| self.is_given_up(last))
     }
 
-    /// It has ended, and its slot gets no other.
+    /// Returns whether the task has terminated and its policy forbids a restart.
     fn is_given_up(&self, last: &Task) -> bool {
         let policy = last.spec.restart.unwrap_or_default();
         last.state().is_terminal()
@@ -338,7 +339,7 @@ impl Updater<'_> {
             && decide(&policy, last, self.now) == Decision::Leave
     }
 
-    /// Until when a slot that is good keeps its place.
+    /// Returns the time until which an updated slot still counts against the parallelism.
     fn pacing(&self, tasks: &[&Arc<Task>], memory: &mut Memory) -> Option<SystemTime> {
         let current = self.current(tasks).filter(|current| self.is_of_update(current))?;
         if !self.is_going {
@@ -348,7 +349,7 @@ impl Updater<'_> {
         (!left.is_zero()).then(|| self.now + left)
     }
 
-    /// What may be done while slots go over to the newest spec.
+    /// Returns the plan for an update in progress.
     fn go(&self, census: &Census) -> Plan {
         let take_over = self.rules.parallelism.saturating_sub(census.down + census.pacing);
         let free = take_over.saturating_sub(census.preparing);
@@ -358,7 +359,7 @@ impl Updater<'_> {
         Plan { budget, start_first, is_proven, is_updated: false, wake_at: census.wake_at }
     }
 
-    /// The same when none is to begin.
+    /// Returns a plan in which no further slot starts updating.
     fn hold(&self, census: &Census) -> Plan {
         let mut plan = self.go(census);
         plan.budget.begin = 0;
@@ -371,8 +372,8 @@ impl Updater<'_> {
         }
     }
 
-    /// No update goes on. A service that does not come up at all is told of; one whose tasks are of
-    /// an older spec is updated.
+    /// Handles a service with no active update: starts an update if tasks are outdated, and reports
+    /// a new service that misses its progress deadline.
     fn at_rest(&self, census: &Census, context: &Context<'_>, changes: &mut Changes) -> Plan {
         if census.old > 0 {
             let state = UpdateState::Updating.into();
@@ -396,7 +397,7 @@ impl Updater<'_> {
         }
         let mut plan = Plan { is_updated: true, ..self.go(census) };
         plan.budget.begin = usize::MAX;
-        // Nothing hangs on it otherwise.
+        // No timer is needed in other cases.
         let has_older = census.preparing > 0 || !census.retrying.is_empty();
         plan.wake_at = plan.wake_at.filter(|_| is_new || has_older);
         plan
@@ -420,7 +421,7 @@ impl Updater<'_> {
                         return None;
                     }
                     Err(why) => {
-                        let why = format!("; can't go back: {why}");
+                        let why = format!("; cannot roll back: {why}");
                         return Some(self.pause(is_back, census, &why, context, changes));
                     }
                 },
@@ -436,19 +437,22 @@ impl Updater<'_> {
         Some(Plan { is_updated, ..self.go(census) })
     }
 
-    /// The revision to go back to, or why there is none, in words.
+    /// Returns the revision to roll back to, or the reason why a rollback is impossible.
     fn way_back(&self) -> Result<&Revision, String> {
         let (store, service) = (self.store, self.service);
         let earlier = revision::before_update(store, service);
         let earlier = earlier.ok_or("there is no earlier revision")?;
         if let Some(clash) = allocator::clash(store, &service.spec.name, &earlier.spec.ports) {
-            return Err(format!("port {} is {}'s by now", clash.port, clash.owner));
+            return Err(format!("port {} is now used by service {}", clash.port, clash.owner));
         }
         if let Some(name) = container_name(&earlier.spec)
             && let Some(owner) = store.service_by_container(name)
             && owner.id != service.id
         {
-            return Err(format!("the container name {name} is {}'s by now", owner.spec.name));
+            return Err(format!(
+                "container name {name} is now used by service {}",
+                owner.spec.name
+            ));
         }
         Ok(earlier)
     }
@@ -476,7 +480,7 @@ impl Updater<'_> {
         let mut update = self.service.update.clone();
         update.ended_at = Some(context.stamp());
         match is_back {
-            // Why it went back stays.
+            // Keep the message, which explains the rollback.
             true => update.set_state(UpdateState::RolledBack),
             false => {
                 update.set_state(UpdateState::Completed);
@@ -489,14 +493,14 @@ impl Updater<'_> {
 
 fn explain(task: &Task) -> String {
     let words = match task.status.error.as_str() {
-        "" => "ended, and is not started again",
+        "" => "exited and will not be restarted",
         error => error,
     };
     format!("{}.{}: {words}", task.service_name, task.slot)
 }
 
-/// What a task that gets nowhere says.
+/// Describes a task that has not reached the running state.
 fn stuck(task: &Task) -> String {
     let words = task.says();
-    format!("{}.{}: {words}: it did not come to run", task.service_name, task.slot)
+    format!("{}.{}: {words}: did not reach the running state", task.service_name, task.slot)
 }

@@ -1,4 +1,5 @@
-//! Tasks that want the same of a node: those of one service and one spec.
+//! Node selection for a task group: tasks with the same service and spec, and therefore the same
+//! requirements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,12 +18,13 @@ use crate::node::unsteady_until;
 use crate::placement::{Rules, Subject};
 use crate::store::{Node, Slot, Store, Task};
 
-/// What makes a node better than another, the weightiest first: not coming and going; the kind's
-/// tasks don't keep failing there; preferences that are not met, and services beside it that could not run there; then, spread: fewer tasks of the
-/// service, fewer tasks, those left out that are being replaced; packed: fuller; and a smaller id.
+/// Sort key for candidate nodes; lower is better. In order: whether the node is flapping; whether
+/// the group's tasks keep failing on it; the number of unmet preferences and co-located services
+/// that would not fit; two load measures; and the node ID. Spreading prefers fewer tasks of the
+/// service, then fewer tasks overall, excluding those being replaced. Packing prefers fuller nodes.
 pub(super) type Rank = (bool, bool, usize, u64, u64, NodeId);
 
-/// The kind, and what has been found out about it in this run.
+/// A task group and its cached state for one scheduler run.
 pub(super) struct Kind {
     pub(super) service: ServiceId,
     spec_version: u64,
@@ -30,45 +32,48 @@ pub(super) struct Kind {
     ports: Vec<PortSpec>,
     pub(super) rules: Rules,
     pub(super) max_per_node: Option<u64>,
-    /// Named volumes that some node has; of the task that is looked at, where each has its own.
+    /// Named volumes that already exist on some node. Recomputed for each task if the names are
+    /// templated.
     pub(super) volumes: Vec<PlacedVolume>,
     has_own_volumes: bool,
-    /// The services whose namespaces or volumes it shares, and their tasks that the one that is looked at goes with.
+    /// The services whose namespaces or volumes are shared, each with the provider for the current
+    /// task.
     pub(super) companions: Vec<(String, Option<Arc<Task>>)>,
-    /// Services that can only run beside it.
+    /// Services that must be co-located with this group.
     sharers: Vec<Sharer>,
     near: Vec<Near>,
     packs: bool,
     groups: Groups,
-    /// Of the service's tasks on each node, those that will not stay.
+    /// Number of the service's tasks on each node that are stopping or being replaced.
     going: BTreeMap<NodeId, usize>,
-    /// Made for the first task that may go anywhere.
+    /// Ranked candidate nodes, built lazily for the first task without task-specific requirements.
     tree: Option<Tree>,
-    /// Tasks of the service that are wanted, by slot.
+    /// The service's live tasks by slot.
     by_slot: Option<BTreeMap<Slot, Vec<Arc<Task>>>>,
-    /// Why none is left.
+    /// Cached error once no suitable node is left.
     refusal: Option<String>,
 }
 
-/// A service to be near to, or away from.
+/// An affinity or anti-affinity rule with its current task counts.
 struct Near {
     service: String,
-    /// None: the node itself.
+    /// Topology key, or `None` for the node itself.
     topology: Option<Subject>,
     text: String,
     anti: bool,
     preferred: bool,
-    /// It is the kind's own.
+    /// Whether the rule targets the group's own service.
     is_own: bool,
-    /// Its tasks by what their nodes have of the topology.
+    /// Number of the target's tasks per topology value.
     counts: BTreeMap<String, usize>,
 }
 
-/// What older tasks of a slot have on a node, for one that takes over from them.
+/// Resources on a node that a task will inherit from the older tasks in its slot.
 pub(super) struct HandedOver {
     pub(super) older: Vec<Arc<Task>>,
     pub(super) amounts: Amounts,
-    /// Of each rule of [`Kind::near`], how many older tasks of the slot it counts here.
+    /// For each rule in [`Kind::near`], the number of the slot's older tasks that it counts for
+    /// this node.
     near: Vec<usize>,
 }
 
@@ -129,7 +134,8 @@ impl Kind {
             && self.ports == task.ports
     }
 
-    /// The best node for the task, or why there is none. `placed` has got its place in this run.
+    /// Returns the index of the best node for `task`, or the reason why none is suitable. `placed`
+    /// holds the tasks already scheduled in this run.
     pub(super) fn find(
         &mut self,
         (store, placed): (&Store, &[Task]),
@@ -151,7 +157,7 @@ impl Kind {
         if let Some(index) = self.home(store, task, loads, now) {
             return Ok(index);
         }
-        // What one that is held may have depends on its slot.
+        // A held task may inherit resources from its slot, so it cannot use the shared ranking.
         let is_like_others = !self.has_own_volumes && !has_companions && self.sharers.is_empty();
         if task.desired < TaskState::Running || !is_like_others {
             return self.scan(store, task, loads, now);
@@ -180,9 +186,9 @@ impl Kind {
         }
     }
 
-    /// Where an attempt before it has left its files, while it may go there: what it had written to
-    /// its image's files and to volumes without a name is nowhere else. Where it was sent away from, and
-    /// where it keeps being refused and has no such volumes, it does not go back to.
+    /// Returns the node that has a predecessor's writable layer and anonymous volumes, if the task
+    /// can run there. Skips a node that the slot was moved or preempted from, and a node that keeps
+    /// rejecting the task unless it has anonymous volumes.
     fn home(
         &mut self,
         store: &Store,
@@ -194,7 +200,8 @@ impl Kind {
         let was_refused = earlier().max_by_key(|one| one.order())?.state() == TaskState::Rejected;
         let has_files = earlier().any(|one| one.had_container());
         earlier().filter(|last| last.had_container() || !has_files).find_map(|last| {
-            // Other preferences are not worth a volume, nor is a refusal: any login can take a port.
+            // Never abandon anonymous volumes because of changed preferences or a rejection: any
+            // local user can cause a rejection by binding a port.
             let may_leave = !last.status.has_anonymous_volumes;
             let is_placed_anew = may_leave && last.spec.placement != task.spec.placement;
             if last.moving || last.preempted || is_placed_anew {
@@ -210,8 +217,9 @@ impl Kind {
         })
     }
 
-    /// Why the task goes nowhere for now: the node with its slot's volumes without a name is in trouble. That passes, and any
-    /// container can fill a disk.
+    /// Returns a waiting reason if the node with the slot's anonymous volumes is unschedulable. The
+    /// task waits rather than lose its data, because the condition is temporary and any container
+    /// can fill a disk.
     pub(super) fn waits_for_home(&self, store: &Store, task: &Task) -> Option<String> {
         let last = store.task(task.predecessors.first()?.task)?;
         let node = store.node(last.node?)?;
@@ -221,7 +229,7 @@ impl Kind {
             && node.spec.availability() == NodeAvailability::Active;
         let may_stay = task.only_node.is_none() && self.rules.broken(node).is_none();
         (is_bound && is_in_service && may_stay)
-            .then(|| format!("its volumes are on {name}, which is in trouble ({trouble})"))
+            .then(|| format!("its volumes are on {name}, which is unschedulable ({trouble})"))
     }
 
     fn only(
@@ -232,7 +240,7 @@ impl Kind {
         loads: &Loads,
     ) -> Result<usize, String> {
         let Some(index) = index else {
-            return Err("no suitable node (its node is gone)".to_owned());
+            return Err("no suitable node (its node was removed)".to_owned());
         };
         let load = loads.at(index);
         let handed_over = self.handed_over(store, task, load.node.id);
@@ -242,7 +250,7 @@ impl Kind {
         }
     }
 
-    /// The same with a look at all nodes.
+    /// Finds the best node by checking every node.
     fn scan(
         &mut self,
         store: &Store,
@@ -302,8 +310,9 @@ impl Kind {
         })
     }
 
-    /// What older tasks of the task's slot have on the node; none when it waits for none. One that was
-    /// told to stop hands nothing over: what it leaves may be promised to another.
+    /// Returns what the task would inherit on `node` from older tasks in its slot, or `None` if it
+    /// replaces none. Stopping tasks are excluded, because their resources may be promised to
+    /// another task.
     pub(super) fn handed_over(
         &mut self,
         store: &Store,
@@ -343,7 +352,7 @@ impl Kind {
         Some(HandedOver { older, amounts, near })
     }
 
-    /// A task of the kind was given the node.
+    /// Records that a task of this group was assigned to the node.
     pub(super) fn placed(&mut self, load: &NodeLoad) {
         self.groups.add(load, 1);
         for near in self.near.iter_mut().filter(|near| near.is_own) {
@@ -371,8 +380,8 @@ impl Kind {
     }
 }
 
-/// Of the service's tasks on each node, those that will not stay: they were told to stop, or another of
-/// their slot takes over. They hold what they have taken, and say nothing of how even it will be.
+/// Counts the service's tasks per node that are stopping or being replaced. They still hold
+/// resources but do not count toward spreading.
 fn going(store: &Store, service: ServiceId) -> BTreeMap<NodeId, usize> {
     let slot = |task: &Task| (task.slot, task.job_iteration);
     let mut newest = BTreeMap::new();
@@ -390,13 +399,13 @@ fn going(store: &Store, service: ServiceId) -> BTreeMap<NodeId, usize> {
     going
 }
 
-/// How many of the service's tasks the node will keep.
+/// Returns the number of the service's tasks that will remain on the node.
 fn staying(load: &NodeLoad, service: ServiceId, going: &BTreeMap<NodeId, usize>) -> usize {
     let going = going.get(&load.node.id).copied().unwrap_or(0);
     load.of_service(service).saturating_sub(going)
 }
 
-/// A named volume that some node has.
+/// A named volume and the nodes that have it.
 pub(super) struct PlacedVolume {
     pub(super) name: String,
     nodes: BTreeSet<NodeId>,
@@ -408,8 +417,8 @@ impl PlacedVolume {
     }
 }
 
-/// The task's volumes that some node has. Where the service has run with one, there are its data: another
-/// volume of that name, which anybody on another node can have made, is not meant.
+/// Locates the task's existing volumes. Nodes on which the service has used a volume take
+/// precedence, because a volume of the same name on another node may be unrelated.
 fn placed_volumes(store: &Store, task: &Task, loads: &Loads) -> Vec<PlacedVolume> {
     let placed = volumes(task).into_iter().map(|name| {
         let there = loads.iter().filter(|load| load.has_volume(&name));
@@ -423,7 +432,7 @@ fn placed_volumes(store: &Store, task: &Task, loads: &Loads) -> Vec<PlacedVolume
     placed.filter(|volume| !volume.nodes.is_empty()).collect()
 }
 
-/// The tasks that it shares namespaces or volumes with.
+/// Selects the tasks whose namespaces or volumes `task` will share.
 fn companions(store: &Store, task: &Task) -> Vec<(String, Option<Arc<Task>>)> {
     let of = crate::colocation::of(store, task).into_iter();
     of.map(|(service, other)| (service.to_owned(), other.cloned())).collect()
@@ -437,11 +446,12 @@ impl Near {
         }
     }
 
-    /// `own` of its tasks here make way for the one that is looked at.
+    /// Returns whether the node satisfies the rule. `own` is the number of counted tasks that the
+    /// new task will replace.
     fn is_met(&self, load: &NodeLoad, own: usize) -> bool {
         let here = self.value(&load.node).and_then(|value| self.counts.get(&value)).copied();
         let here = here.unwrap_or(0);
-        // The first of those that are to be together goes anywhere.
+        // The first task of a service with self-affinity may go anywhere.
         let is_first = self.is_own && self.counts.is_empty();
         match self.anti {
             true => here <= own,
