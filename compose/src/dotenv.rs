@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::diagnostic::Diagnostic;
+pub use crate::interpolate::InterpolationError;
 use crate::interpolate::substitute;
 
 /// Maximum total size in bytes of a file's values. Values can reference each other and grow
@@ -11,6 +12,38 @@ use crate::interpolate::substitute;
 const MOST: usize = 4 << 20;
 /// Maximum number of unset-variable warnings per file.
 const MOST_TOLD: usize = 100;
+
+/// An error in an env file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {source}")]
+pub struct DotenvError {
+    /// The line on which the entry begins, starting at 1.
+    pub line: usize,
+    /// The problem with the entry.
+    pub source: EntryError,
+}
+
+/// An invalid entry in an env file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EntryError {
+    /// The variable name is malformed.
+    #[error("invalid variable name {0:?}: expected NAME=VALUE")]
+    Name(String),
+    /// The value of the named variable has no closing quote.
+    #[error("{0:?}: unterminated quote")]
+    UnterminatedQuote(String),
+    /// The value cannot be interpolated.
+    #[error("{name:?}: {source}")]
+    Interpolation {
+        /// The variable being assigned.
+        name: String,
+        /// The cause.
+        source: InterpolationError,
+    },
+    /// The values up to this entry exceed the size limit for a file.
+    #[error("the values expand to more than {MOST} bytes")]
+    TooLarge,
+}
 
 /// A warning about an unset variable that expanded to an empty string. The cause may be an
 /// unescaped `$` in a password.
@@ -50,7 +83,7 @@ pub fn parse(
     text: &str,
     variables: &mut BTreeMap<String, String>,
     outside: &dyn Fn(&str) -> Option<String>,
-) -> Result<Vec<Unset>, String> {
+) -> Result<Vec<Unset>, DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut rest = text;
     let mut total = 0;
@@ -65,15 +98,16 @@ pub fn parse(
         if rest.is_empty() {
             return Ok(told);
         }
-        let at = |rule| format!("line {}: {rule}", before.matches('\n').count() + 1);
+        let at = |source| DotenvError { line: before.matches('\n').count() + 1, source };
         let (name, value) = name(rest).map_err(at)?;
         let Some(value) = value else {
             variables.extend(outside(name).map(|value| (name.to_owned(), value)));
             rest = rest.split_once('\n').map_or("", |(_, after)| after);
             continue;
         };
-        let named = |rule: String| at(format!("{name:?}: {rule}"));
-        let (value, after) = quoted(value).map_err(named)?;
+        let named = |source| at(EntryError::Interpolation { name: name.to_owned(), source });
+        let (value, after) =
+            quoted(value).ok_or_else(|| at(EntryError::UnterminatedQuote(name.to_owned())))?;
         rest = after;
         let value = match value {
             Written::Literal(value) => value,
@@ -90,7 +124,7 @@ pub fn parse(
         };
         total += value.len();
         if total > MOST {
-            return Err(at(format!("the values expand to more than {MOST} bytes")));
+            return Err(at(EntryError::TooLarge));
         }
         // Docker Compose skips assignments with an empty name.
         if !name.is_empty() {
@@ -121,7 +155,7 @@ pub(crate) fn raw(
     text: &str,
     variables: &mut BTreeMap<String, String>,
     outside: &dyn Fn(&str) -> Option<String>,
-) -> Result<(), String> {
+) -> Result<(), DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     for (index, line) in text.lines().enumerate() {
         let line = line.trim_start();
@@ -133,8 +167,7 @@ pub(crate) fn raw(
             None => (line, outside(line)),
         };
         if name.is_empty() || name.contains([' ', '\t']) {
-            let rule = format!("invalid variable name {name:?}: expected NAME=VALUE");
-            return Err(format!("line {}: {rule}", index + 1));
+            return Err(DotenvError { line: index + 1, source: EntryError::Name(name.to_owned()) });
         }
         variables.extend(value.map(|value| (name.to_owned(), value)));
     }
@@ -142,7 +175,7 @@ pub(crate) fn raw(
 }
 
 /// Splits `text` into a variable name and the text after `=` or `:` (`None` for a bare name).
-fn name(text: &str) -> Result<(&str, Option<&str>), String> {
+fn name(text: &str) -> Result<(&str, Option<&str>), EntryError> {
     let text = match text.strip_prefix("export") {
         Some(after) if after.starts_with([' ', '\t']) => after.trim_start_matches([' ', '\t']),
         _ => text,
@@ -151,7 +184,7 @@ fn name(text: &str) -> Result<(&str, Option<&str>), String> {
     let name = text[..end].trim();
     let allowed = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '-' | '[' | ']');
     if !name.chars().all(allowed) {
-        return Err(format!("invalid variable name {name:?}: expected NAME=VALUE"));
+        return Err(EntryError::Name(name.to_owned()));
     }
     let value = text[end..].strip_prefix(['=', ':']);
     let spaces = |c: char| c.is_whitespace() && c != '\n';
@@ -166,18 +199,18 @@ enum Written {
 
 /// Parses the value at the start of `text` and returns it with the remaining input. Quoted values
 /// may span lines.
-fn quoted(text: &str) -> Result<(Written, &str), String> {
+/// Returns `None` if a quote is not closed.
+fn quoted(text: &str) -> Option<(Written, &str)> {
     let mut chars = text.chars();
     let Some(quote @ ('"' | '\'')) = chars.next() else {
         let (line, after) = text.split_once('\n').unwrap_or((text, ""));
         let value = line.split_once(" #").map_or(line, |(value, _)| value);
-        return Ok((Written::Template(value.trim_end().to_owned()), after));
+        return Some((Written::Template(value.trim_end().to_owned()), after));
     };
     let mut inner = String::new();
-    let mut next = || chars.next().ok_or_else(|| "unterminated quote".to_owned());
     loop {
-        match next()? {
-            '\\' => match (quote, next()?) {
+        match chars.next()? {
+            '\\' => match (quote, chars.next()?) {
                 (_, c) if c == quote => inner.push(c),
                 ('"', 'a') => inner.push('\u{7}'),
                 ('"', 'b') => inner.push('\u{8}'),
@@ -195,7 +228,7 @@ fn quoted(text: &str) -> Result<(Written, &str), String> {
         }
     }
     let written = if quote == '"' { Written::Template(inner) } else { Written::Literal(inner) };
-    Ok((written, chars.as_str()))
+    Some((written, chars.as_str()))
 }
 
 #[cfg(test)]
@@ -205,7 +238,9 @@ mod tests {
     fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
         let mut variables = BTreeMap::new();
         let outside = |name: &str| (name == "OUTSIDE").then(|| "out".to_owned());
-        super::parse(text, &mut variables, &outside).map(|_| variables)
+        super::parse(text, &mut variables, &outside)
+            .map(|_| variables)
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -239,7 +274,7 @@ mod tests {
         let values: Vec<&str> = all.values().map(String::as_str).collect();
         assert_eq!(values, ["a # $b ", "'c'", "", "out"]);
         for (text, line) in [("A=1\n=2", "line 2"), ("A B=1", "line 1")] {
-            assert!(read(text).unwrap_err().starts_with(line), "{text}");
+            assert!(read(text).unwrap_err().to_string().starts_with(line), "{text}");
         }
     }
 

@@ -16,6 +16,37 @@ pub(crate) const MAX_DEPTH: usize = 20;
 /// secret or config.
 const MOST: usize = 2 << 20;
 
+/// A value whose variables cannot be substituted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InterpolationError {
+    /// The value has a `${` that is not closed.
+    #[error("{0:?}: ${{ has no closing }}; use $$ for a literal dollar sign")]
+    Unterminated(String),
+    /// The expression does not start with a variable name.
+    #[error("invalid variable name in ${{{0}}}; use $$ for a literal dollar sign")]
+    Name(String),
+    /// The expression has an unknown operator.
+    #[error("invalid interpolation ${{{0}}}: expected :-, -, :?, ?, :+ or + after the name")]
+    Operator(String),
+    /// The variable in `${NAME?message}` has no value.
+    #[error(
+        "the variable {name} must be set{}{message}",
+        if message.is_empty() { "" } else { ": " }
+    )]
+    Required {
+        /// The variable name.
+        name: String,
+        /// The message given in the file, which may be empty.
+        message: String,
+    },
+    /// Expressions exceed the nesting limit.
+    #[error("variables are nested too deeply")]
+    TooDeep,
+    /// Substituting the named variable exceeds the size limit for a value.
+    #[error("cannot interpolate {0}: the variables in this value expand to more than {MOST} bytes")]
+    TooLarge(String),
+}
+
 /// Interpolates variables in all values. Keys are not interpolated.
 pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
     match &mut node.value {
@@ -32,7 +63,7 @@ pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
                 Ok(replaced) => {
                     *text = log.admit(node.place, weight).map_or_else(String::new, |()| replaced);
                 }
-                Err(rule) => log.error(node.place, rule),
+                Err(rule) => log.error(node.place, rule.to_string()),
             }
             for name in unset {
                 let rule = format!("the variable {name} is not set; defaulting to an empty string");
@@ -53,7 +84,7 @@ pub(crate) fn substitute(
     text: &str,
     lookup: Lookup<'_>,
     unset: &mut Vec<String>,
-) -> Result<String, String> {
+) -> Result<String, InterpolationError> {
     Template::new(lookup, unset).replace(text)
 }
 
@@ -70,9 +101,9 @@ impl<'a> Template<'a> {
         Self { lookup, unset, depth: 0, brought: 0 }
     }
 
-    fn replace(&mut self, text: &str) -> Result<String, String> {
+    fn replace(&mut self, text: &str) -> Result<String, InterpolationError> {
         if self.depth > MAX_DEPTH {
-            return Err("variables are nested too deeply".to_owned());
+            return Err(InterpolationError::TooDeep);
         }
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
@@ -83,9 +114,8 @@ impl<'a> Template<'a> {
                 out.push('$');
                 rest = after;
             } else if let Some(inner) = rest.strip_prefix('{') {
-                let end = closing(inner).ok_or_else(|| {
-                    format!("{text:?}: ${{ has no closing }}; use $$ for a literal dollar sign")
-                })?;
+                let end = closing(inner)
+                    .ok_or_else(|| InterpolationError::Unterminated(text.to_owned()))?;
                 out.push_str(&self.expand(&inner[..end])?);
                 rest = &inner[end + 1..];
             } else {
@@ -101,32 +131,27 @@ impl<'a> Template<'a> {
         Ok(out)
     }
 
-    fn value(&mut self, name: &str) -> Result<String, String> {
+    fn value(&mut self, name: &str) -> Result<String, InterpolationError> {
         Ok(self.look_up(name)?.unwrap_or_else(|| {
             self.unset.push(name.to_owned());
             String::new()
         }))
     }
 
-    fn look_up(&mut self, name: &str) -> Result<Option<String>, String> {
+    fn look_up(&mut self, name: &str) -> Result<Option<String>, InterpolationError> {
         let value = (self.lookup)(name);
         self.brought += value.as_ref().map_or(0, String::len);
         match self.brought > MOST {
-            true => Err(format!(
-                "cannot interpolate {name}: the variables in this value expand to more than \
-                 {MOST} bytes"
-            )),
+            true => Err(InterpolationError::TooLarge(name.to_owned())),
             false => Ok(value),
         }
     }
 
     /// Evaluates the expression between `${` and `}`.
-    fn expand(&mut self, text: &str) -> Result<String, String> {
+    fn expand(&mut self, text: &str) -> Result<String, InterpolationError> {
         let (name, operator) = text.split_at(name_length(text));
         if name.is_empty() {
-            return Err(format!(
-                "invalid variable name in ${{{text}}}; use $$ for a literal dollar sign"
-            ));
+            return Err(InterpolationError::Name(text.to_owned()));
         }
         if operator.is_empty() {
             return self.value(name);
@@ -149,13 +174,10 @@ impl<'a> Template<'a> {
             (Some('-' | '?'), Some(value)) => Ok(value),
             (Some('-'), None) | (Some('+'), Some(_)) => word(),
             (Some('+'), None) => Ok(String::new()),
-            (Some('?'), None) => match word()? {
-                message if message.is_empty() => Err(format!("the variable {name} must be set")),
-                message => Err(format!("the variable {name} must be set: {message}")),
-            },
-            _ => Err(format!(
-                "invalid interpolation ${{{text}}}: expected :-, -, :?, ?, :+ or + after the name"
-            )),
+            (Some('?'), None) => {
+                Err(InterpolationError::Required { name: name.to_owned(), message: word()? })
+            }
+            _ => Err(InterpolationError::Operator(text.to_owned())),
         }
     }
 }
@@ -193,7 +215,7 @@ mod tests {
             "EMPTY" => Some(String::new()),
             _ => None,
         };
-        substitute(text, &lookup, &mut Vec::new())
+        substitute(text, &lookup, &mut Vec::new()).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -223,7 +245,7 @@ mod tests {
         let run = |text: &str| substitute(text, &lookup, &mut Vec::new());
         assert_eq!(run("$A$B").unwrap().len(), super::MOST);
         for text in ["$A$B$C", "${A:+}${B:+}${C:+}", "${A:+$A$A}"] {
-            assert!(run(text).unwrap_err().contains("more than"), "{text}");
+            assert!(run(text).unwrap_err().to_string().contains("more than"), "{text}");
         }
     }
 

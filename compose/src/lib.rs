@@ -33,6 +33,7 @@ mod spec;
 mod stack;
 mod tree;
 mod validate;
+mod value_error;
 mod variable;
 mod yaml;
 

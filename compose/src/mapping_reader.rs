@@ -10,6 +10,7 @@ use shoal_proto::units::duration;
 
 use crate::diagnostic::Log;
 use crate::tree::{Key, Node, Place, Value};
+use crate::value_error::ValueError;
 
 /// A mapping being converted. Its values already match the schema, so only Shoal's additional
 /// constraints are checked.
@@ -163,14 +164,12 @@ fn is_empty(node: &Node) -> bool {
 }
 
 /// Parses an integer of type `T`, for use with [`Section::parsed`].
-pub(crate) fn whole<T: FromStr<Err = ParseIntError>>(text: &str) -> Result<T, String> {
+pub(crate) fn whole<T: FromStr<Err = ParseIntError>>(text: &str) -> Result<T, ValueError> {
     text.parse::<T>().map_err(|error| match error.kind() {
         IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => {
-            format!("{text:?} is out of range")
+            ValueError::OutOfRange(text.to_owned())
         }
-        _ if text.parse::<i64>().is_ok() => {
-            format!("{text:?} is negative; expected an integer of 0 or more")
-        }
-        _ => format!("{text:?} is not an integer"),
+        _ if text.parse::<i64>().is_ok() => ValueError::Negative(text.to_owned()),
+        _ => ValueError::NotInteger(text.to_owned()),
     })
 }

@@ -5,6 +5,7 @@ use crate::LoadOptions;
 use crate::diagnostic::Log;
 use crate::interpolate::substitute;
 use crate::tree::{Node, Place};
+use crate::value_error::ValueError;
 
 /// Maximum length of a project name, which prefixes all resource names.
 const LONGEST: usize = 128;
@@ -27,14 +28,15 @@ pub(crate) fn is_key(text: &str) -> bool {
 
 /// Validates a container name by Docker's rule: a letter or digit followed by letters, digits or
 /// `_.-`.
-pub(crate) fn container_name(text: &str) -> Result<(), String> {
+pub(crate) fn container_name(text: &str) -> Result<(), ValueError> {
     let is_plain = |c: char| c.is_ascii_alphanumeric();
     let is_inner = |c: char| is_plain(c) || matches!(c, '_' | '.' | '-');
     match text.starts_with(is_plain) && text.chars().all(is_inner) && text.len() <= 128 {
         true => Ok(()),
-        false => Err(format!(
-            "invalid container name {text:?}: expected up to 128 letters, digits, _, . and -, \
-             starting with a letter or digit"
+        false => Err(ValueError::invalid(
+            "container name",
+            text,
+            "up to 128 letters, digits, _, . and -, starting with a letter or digit",
         )),
     }
 }

@@ -1,14 +1,17 @@
 //! Normalizes a file's tree against the schema: coerces each value to its attribute's type, expands
 //! short syntax, and reports invalid values with their locations.
 
+use std::fmt::Display;
+
 use shoal_proto::ByteSize;
-use shoal_proto::text::suggest::{any_of, nearest, slips};
+use shoal_proto::text::suggest::{nearest, slips};
 use shoal_proto::units::duration;
 
 use crate::diagnostic::Log;
 use crate::shellwords::{self, Line};
 use crate::spec::{self, Attribute, EXTENSIONS, Kind};
 use crate::tree::{Map, Node, Place, Tag, Value};
+use crate::value_error::ValueError;
 use crate::{go_format, merge, number, path};
 
 /// Normalizer for the nodes of one file.
@@ -24,11 +27,10 @@ pub(crate) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Reports an error, prefixed with the path of the current node.
-    pub(crate) fn refuse(&mut self, place: Place, rule: impl AsRef<str>) {
-        let rule = rule.as_ref();
+    pub(crate) fn refuse(&mut self, place: Place, rule: impl Display) {
         let message = match self.path.as_str() {
             // The document root has an empty path.
-            "" => rule.to_owned(),
+            "" => rule.to_string(),
             path => format!("{path}: {rule}"),
         };
         self.log.error(place, message);
@@ -92,7 +94,7 @@ impl Reader<'_> {
                 Ok(Value::Map(self.record(attributes, entries)))
             }
             (Kind::Map(_) | Kind::Record(_) | Kind::RecordOf(..), other) => {
-                Err(format!("expected a mapping, found {}", other.describe()))
+                Err(ValueError::Type { expected: "a mapping", found: other.describe() })
             }
             (Kind::Words, Value::List(items)) => {
                 let count = items.iter().filter(|item| item.tag != Tag::Reset).count();
@@ -114,14 +116,14 @@ impl Reader<'_> {
         item: &'static Kind,
         place: Place,
         value: Value,
-    ) -> Result<Vec<Node>, String> {
+    ) -> Result<Vec<Node>, ValueError> {
         let is_text = matches!(item, Kind::Text | Kind::Value | Kind::Path);
         let mut items = match value {
             Value::List(items) => items,
             Value::Text(_) | Value::Number(_) | Value::Bool(_) if is_text => {
                 vec![Node::new(place, value)]
             }
-            other => return Err(format!("expected a list, found {}", other.describe())),
+            other => return Err(ValueError::Type { expected: "a list", found: other.describe() }),
         };
         items.retain(|item| item.tag != Tag::Reset);
         for empty in items.iter().filter(|item| item.value == Value::Null) {
@@ -183,44 +185,38 @@ impl Reader<'_> {
         entries
     }
 
-    fn scalar(&mut self, kind: &Kind, place: Place, value: Value) -> Result<Value, String> {
+    fn scalar(&mut self, kind: &Kind, place: Place, value: Value) -> Result<Value, ValueError> {
         let found = value.describe();
         if let Kind::Bool = kind {
             return match value {
                 Value::Bool(flag) => Ok(Value::Bool(flag)),
                 Value::Text(text) => self.flag(place, &text).map(Value::Bool),
-                _ => Err(format!("expected true or false, found {found}")),
+                _ => Err(ValueError::Type { expected: "true or false", found }),
             };
         }
         let is_number = matches!(value, Value::Number(_));
         let text = match value {
             Value::Text(text) | Value::Number(text) => text,
             Value::Bool(flag) => flag.to_string(),
-            _ => return Err(format!("expected a string, found {found}")),
+            _ => return Err(ValueError::Type { expected: "a string", found }),
         };
         match kind {
             Kind::Whole => whole(&text).map(|number| Value::Number(number.to_string())),
             Kind::Count => match whole(&text)? {
                 number @ 0.. => Ok(Value::Number(number.to_string())),
-                _ => Err(format!("{text:?} is negative; expected an integer of 0 or more")),
+                _ => Err(ValueError::Negative(text)),
             },
             Kind::Checked(rule) => rule(&text).map(|()| Value::Text(text)),
             Kind::Fraction => match text.parse::<f64>() {
                 Ok(number) if number.is_finite() => Ok(Value::Number(text)),
-                _ => Err(format!("invalid number {text:?}: expected a value such as 0.5")),
+                _ => Err(ValueError::invalid("number", &text, "a value such as 0.5")),
             },
             Kind::Bytes => bytes(&text).map(|bytes| Value::Text(bytes.to_string())),
-            Kind::Duration => match duration::parse(&text) {
-                Ok(duration) => Ok(Value::Text(go_format::duration(duration))),
-                Err(error) => Err(error.to_string()),
-            },
+            Kind::Duration => Ok(Value::Text(go_format::duration(duration::parse(&text)?))),
             Kind::Mode => self.mode(place, &text, is_number).map(Value::Text),
             Kind::Choice(known) => match known.contains(&text.as_str()) {
                 true => Ok(Value::Text(text)),
-                false => Err(format!(
-                    "invalid value {text:?}: expected {}",
-                    any_of(known.iter().copied())
-                )),
+                false => Err(ValueError::Choice { value: text, known }),
             },
             // Remote files are rejected later, when they are opened.
             Kind::Path if path::is_elsewhere(&text) => Ok(Value::Text(text)),
@@ -234,7 +230,7 @@ impl Reader<'_> {
         }
     }
 
-    fn words(&mut self, place: Place, text: &str) -> Result<Value, String> {
+    fn words(&mut self, place: Place, text: &str) -> Result<Value, ValueError> {
         let Line { words, rest } = shellwords::split(text)?;
         if !rest.is_empty() {
             let rule =
@@ -250,25 +246,25 @@ impl Reader<'_> {
         Ok(Value::List(words.into_iter().map(|word| Node::text(place, word)).collect()))
     }
 
-    pub(crate) fn absolute(&self, text: &str) -> Result<String, String> {
-        path::absolute(self.folder, self.home.as_deref(), text)
+    pub(crate) fn absolute(&self, text: &str) -> Result<String, ValueError> {
+        Ok(path::absolute(self.folder, self.home.as_deref(), text)?)
     }
 
     /// Parses a boolean. The YAML 1.1 forms such as `yes` and `off` are accepted with a warning.
-    fn flag(&mut self, place: Place, text: &str) -> Result<bool, String> {
+    fn flag(&mut self, place: Place, text: &str) -> Result<bool, ValueError> {
         let flag = match text.to_ascii_lowercase().as_str() {
             "true" => return Ok(true),
             "false" => return Ok(false),
             "y" | "yes" | "on" => true,
             "n" | "no" | "off" => false,
-            _ => return Err(format!("expected true or false, found {text:?}")),
+            _ => return Err(ValueError::NotBoolean(text.to_owned())),
         };
         self.log
             .warn(place, format!("{}: {text} is treated as {flag}; use {flag} instead", self.path));
         Ok(flag)
     }
 
-    fn mode(&mut self, place: Place, text: &str, is_number: bool) -> Result<String, String> {
+    fn mode(&mut self, place: Place, text: &str, is_number: bool) -> Result<String, ValueError> {
         let mode = number::file_mode(text, is_number)?;
         if is_number && !text.starts_with('0') {
             let rule =
@@ -279,23 +275,21 @@ impl Reader<'_> {
     }
 }
 
-fn whole(text: &str) -> Result<i64, String> {
+fn whole(text: &str) -> Result<i64, ValueError> {
     let is_long = |text: &str| text.trim_start_matches('-').bytes().all(|c| c.is_ascii_digit());
     match number::integer(text) {
         Some(number) => Ok(number),
-        None if !text.is_empty() && is_long(text) => Err(format!("{text:?} is out of range")),
-        None => Err(format!("{text:?} is not an integer")),
+        None if !text.is_empty() && is_long(text) => Err(ValueError::OutOfRange(text.to_owned())),
+        None => Err(ValueError::NotInteger(text.to_owned())),
     }
 }
 
 /// Parses a byte size such as `512m`. Negative numbers are accepted because they can mean
 /// unlimited.
-fn bytes(text: &str) -> Result<i64, String> {
+fn bytes(text: &str) -> Result<i64, ValueError> {
     if let Ok(number) = text.parse::<i64>() {
         return Ok(number);
     }
-    let size: ByteSize = text
-        .parse()
-        .map_err(|error: shoal_proto::units::bytesize::ByteSizeError| error.to_string())?;
-    i64::try_from(size.0).map_err(|_| format!("size {text:?} is too large"))
+    let size: ByteSize = text.parse()?;
+    i64::try_from(size.0).map_err(|_| ValueError::SizeTooLarge(text.to_owned()))
 }

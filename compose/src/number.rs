@@ -1,5 +1,7 @@
 //! Parses YAML numbers, including `0x10`, `0o17`, `017` and `1_000`.
 
+use crate::value_error::ValueError;
+
 /// Returns whether an unquoted scalar is a number.
 pub(crate) fn is_number(text: &str) -> bool {
     exact(text).is_some() || fraction(text).is_some()
@@ -37,14 +39,14 @@ pub(crate) fn exact(text: &str) -> Option<i128> {
 
 /// Parses a file mode. As in Docker Compose, a YAML number is octal only with a leading 0, while a
 /// string is always octal.
-pub(crate) fn file_mode(text: &str, is_number: bool) -> Result<u32, String> {
+pub(crate) fn file_mode(text: &str, is_number: bool) -> Result<u32, ValueError> {
     let parsed = match is_number {
         true => whole(text).and_then(|number| u32::try_from(number).ok()),
         false => u32::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8).ok(),
     };
     parsed
         .filter(|mode| *mode <= 0o7777)
-        .ok_or_else(|| format!("invalid file mode {text:?}: expected octal digits such as 0440"))
+        .ok_or_else(|| ValueError::invalid("file mode", text, "octal digits such as 0440"))
 }
 
 fn fraction(text: &str) -> Option<f64> {

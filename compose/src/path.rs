@@ -1,14 +1,21 @@
 //! Resolves host paths referenced in compose files.
 
+/// A path starts with `~`, but the home directory is unknown.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("cannot expand ~ in {path:?}: HOME is not set")]
+pub(crate) struct HomeNotSet {
+    path: String,
+}
+
 /// Resolves `path` against the base directory, or against `home` if it starts with `~`. Symlinks
 /// are not followed.
-pub(crate) fn absolute(folder: &str, home: Option<&str>, path: &str) -> Result<String, String> {
+pub(crate) fn absolute(folder: &str, home: Option<&str>, path: &str) -> Result<String, HomeNotSet> {
     if path.starts_with('/') || is_windows(path) {
         return Ok(path.to_owned());
     }
     if let Some(rest) = path.strip_prefix('~') {
         let home = home.filter(|home| home.starts_with('/'));
-        let home = home.ok_or_else(|| format!("cannot expand ~ in {path:?}: HOME is not set"))?;
+        let home = home.ok_or_else(|| HomeNotSet { path: path.to_owned() })?;
         return Ok(format!("{home}{rest}"));
     }
     Ok(clean(&format!("{folder}/{path}")))

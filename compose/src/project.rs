@@ -2,12 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 
 use crate::diagnostic::Log;
-use crate::dotenv::Unset;
+use crate::dotenv::{DotenvError, Unset};
 use crate::load::{Environment, Environments, ReadFile};
 use crate::tree::{Key, Map, Node, Value, weight_of};
 use crate::{defaults, dotenv, path, print, validate};
+
+/// A seccomp profile that cannot be loaded.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum SeccompFileError {
+    #[error(transparent)]
+    Path(#[from] path::HomeNotSet),
+    #[error(transparent)]
+    Read(Arc<io::Error>),
+    #[error("the profile was not loaded")]
+    NotLoaded,
+}
 
 /// Every attribute of the specification, as the table of it has them; each value knows its place.
 /// Serialized, it is what Compose's own `config` prints.
@@ -21,7 +33,7 @@ pub struct Project {
     /// For secrets and configs that are in variables.
     pub(crate) environments: Environments,
     /// Seccomp profiles by the names that services give their files, or why there is none.
-    pub(crate) seccomp: BTreeMap<String, Result<String, String>>,
+    pub(crate) seccomp: BTreeMap<String, Result<String, SeccompFileError>>,
     pub(crate) log: Log,
 }
 
@@ -123,7 +135,7 @@ impl Project {
         let home = self.environments.own.get("HOME").map(String::as_str);
         let read = |file: &str| {
             let path = path::absolute(folder, home, file)?;
-            files(&path).map_err(|error| error.to_string())
+            files(&path).map_err(|error| SeccompFileError::Read(Arc::new(error)))
         };
         let named: BTreeSet<&str> = named.filter(|file| *file != "unconfined").collect();
         self.seccomp = named.into_iter().map(|file| (file.to_owned(), read(file))).collect();
@@ -213,7 +225,7 @@ impl Surroundings<'_> {
         kind: &str,
         file: &Node,
         path: Option<&str>,
-        done: Result<Vec<Unset>, String>,
+        done: Result<Vec<Unset>, DotenvError>,
     ) {
         let path = path.unwrap_or_default();
         match done {

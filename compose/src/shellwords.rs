@@ -1,6 +1,17 @@
 //! Splits command strings as Docker Compose does (go-shellwords), interpreting only quotes and
 //! backslashes. No shell is involved, and parsing stops at the first shell operator.
 
+/// A command line that cannot be split into words.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SplitError {
+    #[error("{0:?}: trailing backslash")]
+    TrailingBackslash(String),
+    #[error("{text:?}: unterminated {opening}")]
+    Unterminated { text: String, opening: String },
+    #[error("{text:?}: unquoted {character} is shell syntax; quote it or use sh -c")]
+    ShellSyntax { text: String, character: char },
+}
+
 /// A command string split into words.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Line<'a> {
@@ -15,7 +26,7 @@ pub(crate) struct Line<'a> {
 /// # Errors
 ///
 /// Returns an error for an unterminated quote, a trailing backslash or an unquoted parenthesis.
-pub(crate) fn split(text: &str) -> Result<Line<'_>, String> {
+pub(crate) fn split(text: &str) -> Result<Line<'_>, SplitError> {
     let mut words = Vec::new();
     // The current word, which may be empty.
     let mut word: Option<String> = None;
@@ -31,7 +42,7 @@ pub(crate) fn split(text: &str) -> Result<Line<'_>, String> {
                 Some((_, 'n')) => word.get_or_insert_default().push('\n'),
                 Some((_, 't')) => word.get_or_insert_default().push('\t'),
                 Some((_, c)) => word.get_or_insert_default().push(c),
-                None => return Err(format!("{text:?}: trailing backslash")),
+                None => return Err(SplitError::TrailingBackslash(text.to_owned())),
             },
             ('\\', Some('`' | ')')) => {
                 let next = chars.next().map(|(_, next)| next);
@@ -68,14 +79,14 @@ pub(crate) fn split(text: &str) -> Result<Line<'_>, String> {
     }
     if let Some(quote) = quote {
         let begin = if quote == ')' { "$(".to_owned() } else { quote.to_string() };
-        return Err(format!("{text:?}: unterminated {begin}"));
+        return Err(SplitError::Unterminated { text: text.to_owned(), opening: begin });
     }
     words.extend(word);
     Ok(Line { words, rest })
 }
 
-fn outside(text: &str, sign: char) -> String {
-    format!("{text:?}: unquoted {sign} is shell syntax; quote it or use sh -c")
+fn outside(text: &str, sign: char) -> SplitError {
+    SplitError::ShellSyntax { text: text.to_owned(), character: sign }
 }
 
 #[cfg(test)]

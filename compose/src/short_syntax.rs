@@ -10,7 +10,7 @@ use crate::normalize::Reader;
 use crate::tree::{Key, Map, Node, Value};
 
 pub(crate) use extra_hosts::hosts;
-pub(crate) use port::{address, port_key, ports, protocol, range};
+pub(crate) use port::{PortError, address, port_key, ports, protocol, range};
 pub(crate) use top_level::{external, volume_resource};
 pub(crate) use volume::volume;
 

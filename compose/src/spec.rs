@@ -8,6 +8,7 @@ mod top_level;
 
 use crate::short_syntax::{self, Expand};
 use crate::tree::{Node, Value};
+use crate::value_error::ValueError;
 use service::SERVICE;
 use top_level::{CONFIG, MODEL, NETWORK, SECRET, VOLUME};
 
@@ -25,7 +26,7 @@ pub(crate) enum Kind {
     /// Of a variable: nothing is what it is outside.
     Variable,
     /// A text that keeps a rule.
-    Checked(fn(&str) -> Result<(), String>),
+    Checked(fn(&str) -> Result<(), ValueError>),
     Bool,
     Whole,
     /// A whole number, 0 or more.

@@ -18,6 +18,7 @@ pub use project_path::ProjectPath;
 pub(crate) use project_path::written;
 pub use secrets_configs::PayloadFile;
 
+use crate::project::SeccompFileError;
 use crate::diagnostic::{Diagnostic, Log};
 use crate::tree::{Node, Place, Value};
 use crate::{Project, service};
@@ -123,11 +124,11 @@ impl Names<'_> {
     }
 
     /// The text of a seccomp profile that a service names.
-    pub(crate) fn profile(&self, file: &str) -> Result<&str, &str> {
+    pub(crate) fn profile(&self, file: &str) -> Result<&str, &SeccompFileError> {
         match self.project.seccomp.get(file) {
             Some(Ok(text)) => Ok(text),
             Some(Err(error)) => Err(error),
-            None => Err("it was not looked for"),
+            None => Err(&SeccompFileError::NotLoaded),
         }
     }
 

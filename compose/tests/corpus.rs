@@ -111,7 +111,7 @@ impl Case<'_> {
             serde_json::from_value(self.run["env"].clone()).unwrap_or_default();
         let mut environment = BTreeMap::new();
         if let Ok(text) = read(&format!("{working_dir}/.env")) {
-            dotenv::parse(&text, &mut environment, &|name| own.get(name).cloned())?;
+            dotenv::parse(&text, &mut environment, &|name| own.get(name).cloned()).map_err(|error| error.to_string())?;
         }
         environment.extend(own);
         environment.entry("HOME".to_owned()).or_insert_with(|| "/home/corpus".to_owned());

@@ -530,7 +530,7 @@ proptest! {
     #[test]
     fn any_env_file_is_read_or_refused(text in "[\\PC\n=#'\"\\\\]{0,80}") {
         if let Err(error) = dotenv::parse(&text, &mut BTreeMap::new(), &|_| None) {
-            prop_assert!(error.starts_with("line "), "{error}");
+            prop_assert!(error.to_string().starts_with("line "), "{error}");
         }
     }
 

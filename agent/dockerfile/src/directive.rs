@@ -6,6 +6,17 @@ use std::sync::Arc;
 
 use crate::diagnostic::{Diagnostic, Place, Source, shortened};
 
+/// An invalid value in a parser directive.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DirectiveError {
+    #[error("invalid escape character {0:?}: expected \\ or `")]
+    Escape(String),
+    #[error("unsupported syntax {0}: only docker/dockerfile is supported")]
+    Syntax(String),
+    #[error("invalid check option {0:?}: expected skip=RULES, experimental=RULES or error=true")]
+    CheckOption(String),
+}
+
 #[derive(Debug)]
 pub(crate) struct Directives {
     pub(crate) syntax: Option<String>,
@@ -28,7 +39,7 @@ impl Directives {
             let comment = line.trim_start().strip_prefix('#');
             let Some((name, value)) = comment.and_then(directive) else { break };
             let place = Place::new(source, read.end + (line.len() - line.trim_start().len()));
-            read.take(&name, value).map_err(|reason| place.error(reason))?;
+            read.take(&name, value).map_err(|reason| place.error(reason.to_string()))?;
             if !seen.insert(name.clone()) {
                 return Err(place.error(format!("duplicate directive # {name}=")));
             }
@@ -37,25 +48,15 @@ impl Directives {
         Ok(read)
     }
 
-    fn take(&mut self, name: &str, value: &str) -> Result<(), String> {
+    fn take(&mut self, name: &str, value: &str) -> Result<(), DirectiveError> {
         let first = value.split(' ').next().unwrap_or_default();
         match (name, value) {
             ("escape", "\\") => self.escape = '\\',
             ("escape", "`") => self.escape = '`',
-            ("escape", _) => {
-                return Err(format!(
-                    "invalid escape character {:?}: expected \\ or `",
-                    shortened(value)
-                ));
-            }
+            ("escape", _) => return Err(DirectiveError::Escape(shortened(value))),
             ("check", _) => self.checks = Checks::read(first)?,
             _ if is_dockerfile(first) => self.syntax = Some(first.to_owned()),
-            _ => {
-                let first = shortened(first);
-                return Err(format!(
-                    "unsupported syntax {first}: only docker/dockerfile is supported"
-                ));
-            }
+            _ => return Err(DirectiveError::Syntax(shortened(first))),
         }
         Ok(())
     }
@@ -105,7 +106,7 @@ impl Rules {
 }
 
 impl Checks {
-    pub(crate) fn read(text: &str) -> Result<Self, String> {
+    pub(crate) fn read(text: &str) -> Result<Self, DirectiveError> {
         let mut checks = Self::default();
         for option in text.split(';') {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
@@ -114,13 +115,7 @@ impl Checks {
                 ("experimental", rules) => checks.experimental.add(rules),
                 ("error", "true" | "1") => checks.error = true,
                 ("error", "false" | "0") => checks.error = false,
-                _ => {
-                    let option = shortened(option);
-                    return Err(format!(
-                        "invalid check option {option:?}: expected skip=RULES, \
-                         experimental=RULES or error=true"
-                    ));
-                }
+                _ => return Err(DirectiveError::CheckOption(shortened(option))),
             }
         }
         Ok(checks)

@@ -40,7 +40,7 @@ impl Text {
     /// stages may have together.
     pub fn expand(&self, scope: &Scope) -> Result<String, Diagnostic> {
         let word = scope.word(&self.raw, Style::new(self.escape));
-        word.map_err(|reason| self.place.error(reason))
+        word.map_err(|reason| self.place.error(reason.to_string()))
     }
 
     /// The same, split into words; quoted spaces split nothing.
@@ -49,7 +49,7 @@ impl Text {
     /// As those of [`Text::expand`].
     pub fn words(&self, scope: &Scope) -> Result<Vec<String>, Diagnostic> {
         let words = scope.words(&self.raw, Style::new(self.escape));
-        words.map_err(|reason| self.place.error(reason))
+        words.map_err(|reason| self.place.error(reason.to_string()))
     }
 
     /// Names of the variables in it.

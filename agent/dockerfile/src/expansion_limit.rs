@@ -7,18 +7,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Maximum number of characters read or compared, roughly one second of CPU time.
 const MOST: usize = 1 << 26;
 
+/// An exceeded limit that all stages of a build share.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LimitError {
+    #[error("expansion limit exceeded: the variables and settings of all stages are too complex")]
+    Work,
+    #[error("the variables and settings of all stages are larger than {max_mib} MiB in total")]
+    Size { max_mib: usize },
+}
+
 /// A counter of expansion work, limited to [`MOST`]. Clones share the counter.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Effort(Arc<AtomicUsize>);
 
 impl Effort {
     /// Charges `characters` against the budget. Call this before doing the work.
-    pub(crate) fn spend(&self, characters: usize) -> Result<(), String> {
+    pub(crate) fn spend(&self, characters: usize) -> Result<(), LimitError> {
         let add = |spent: usize| spent.checked_add(characters).filter(|sum| *sum <= MOST);
         let spent = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
-        spent.map(drop).map_err(|_| {
-            "expansion limit exceeded: the variables and settings of all stages are too complex"
-                .into()
-        })
+        spent.map(drop).map_err(|_| LimitError::Work)
     }
 }

@@ -3,6 +3,11 @@
 
 use std::ops::Range;
 
+/// A backslash in a shell pattern precedes a character that cannot be escaped.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid escape in pattern: \\ must be followed by one of * ? \\ / }}")]
+pub(crate) struct InvalidEscape;
+
 /// An element of a compiled pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Token {
@@ -27,7 +32,7 @@ pub(crate) enum Token {
 }
 
 /// Compiles the pattern of a shell `${NAME#PATTERN}` expansion. Supports `*`, `?` and `\` escapes.
-pub(crate) fn of_shell(pattern: &str) -> Result<Vec<Token>, String> {
+pub(crate) fn of_shell(pattern: &str) -> Result<Vec<Token>, InvalidEscape> {
     let mut tokens = Vec::new();
     let mut characters = pattern.chars();
     while let Some(next) = characters.next() {
@@ -36,12 +41,7 @@ pub(crate) fn of_shell(pattern: &str) -> Result<Vec<Token>, String> {
             '?' => Token::Any { slash: true },
             '\\' => match characters.next() {
                 Some(escaped @ ('*' | '?' | '\\' | '}' | '/')) => Token::Char(escaped),
-                _ => {
-                    return Err(
-                        "invalid escape in pattern: \\ must be followed by one of * ? \\ / }"
-                            .to_owned(),
-                    );
-                }
+                _ => return Err(InvalidEscape),
             },
             other => Token::Char(other),
         });

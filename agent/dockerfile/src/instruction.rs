@@ -40,6 +40,11 @@ pub(crate) const NAMES: [&str; 18] = [
     "WORKDIR",
 ];
 
+/// The JSON form of an instruction has an element that is not a string.
+#[derive(Debug, thiserror::Error)]
+#[error("a JSON array may contain only strings; put every element in double quotes")]
+struct NonStringElement(#[source] serde_json::Error);
+
 /// A line split into its instruction name, flags and arguments.
 pub(crate) struct Statement<'a> {
     line: &'a Line,
@@ -138,12 +143,11 @@ impl<'a> Statement<'a> {
 }
 
 /// Parses a JSON array of strings. Returns `None` if `text` is not a JSON array.
-fn list(text: &str) -> Result<Option<Vec<String>>, &'static str> {
+fn list(text: &str) -> Result<Option<Vec<String>>, NonStringElement> {
     if !is_list(text) {
         return Ok(None);
     }
-    let list = serde_json::from_str(text).map(Some);
-    list.map_err(|_| "a JSON array may contain only strings; put every element in double quotes")
+    serde_json::from_str(text).map(Some).map_err(NonStringElement)
 }
 
 fn is_list(text: &str) -> bool {
@@ -361,7 +365,7 @@ fn health_check(statement: &mut Statement<'_>) -> Result<HealthCheck, Diagnostic
     }
     let (kind, at) = tokenize::first(statement.rest);
     let (kind, command) = (kind.to_ascii_uppercase(), &statement.rest[at..]);
-    let test = list(command).map_err(|reason| statement.place(at).error(reason))?;
+    let test = list(command).map_err(|reason| statement.place(at).error(reason.to_string()))?;
     match (&kind[..], test) {
         ("NONE", _) if command.is_empty() && check == HealthCheck::default() => {}
         ("CMD", Some(list)) if !list.is_empty() => check.test = Some(Command::Exec(list)),

@@ -5,11 +5,12 @@ use std::str::FromStr;
 
 use shoal_proto::ByteSize;
 use shoal_proto::text::suggest::{any_of, did_you_mean};
+use shoal_proto::units::bytesize::ByteSizeError;
 
 use crate::diagnostic::{Diagnostic, Place, shortened};
 use crate::expandable::variables;
 use crate::path::{clean, join};
-use crate::shell::Style;
+use crate::shell::{ExpansionError, Style};
 use crate::variable_scope::Scope;
 
 const TYPES: [&str; 5] = ["bind", "cache", "secret", "ssh", "tmpfs"];
@@ -34,6 +35,24 @@ const KEYS: [&str; 19] = [
     "gid",
     "env",
 ];
+
+/// An invalid option of `RUN --mount`.
+#[derive(Debug, thiserror::Error)]
+enum MountOptionError {
+    #[error("{0} needs a value: {0}=…")]
+    MissingValue(String),
+    #[error("invalid {key}={value:?}: expected {expected}")]
+    InvalidValue { key: String, value: String, expected: &'static str },
+    #[error(
+        "invalid type={:?}: expected {}{}",
+        shortened(.0), any_of(TYPES), did_you_mean(.0, TYPES)
+    )]
+    UnknownType(String),
+    #[error(transparent)]
+    Size(#[from] ByteSizeError),
+    #[error(transparent)]
+    Expansion(#[from] ExpansionError),
+}
 
 /// A resolved mount of a RUN instruction. Target paths are absolute.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -244,7 +263,8 @@ impl MountOptions {
         let mut values = Values { kind: "bind".to_owned(), ..Values::default() };
         for (key, value) in &self.options {
             let value = value.as_deref().map(|value| scope.word(value, Style::new(self.escape)));
-            let taken = value.transpose().and_then(|value| values.take(key, value));
+            let value = value.transpose().map_err(MountOptionError::from);
+            let taken = value.and_then(|value| values.take(key, value));
             taken.map_err(|reason| self.place.error(format!("--mount: {reason}")))?;
         }
         match values.misfit(self.from.is_some()) {
@@ -257,17 +277,21 @@ impl MountOptions {
 }
 
 impl Values {
-    fn take(&mut self, key: &str, value: Option<String>) -> Result<(), String> {
+    fn take(&mut self, key: &str, value: Option<String>) -> Result<(), MountOptionError> {
         let Some(value) = value else {
             match key {
                 "readonly" | "ro" => self.writable = Some(false),
                 "readwrite" | "rw" => self.writable = Some(true),
                 "required" => self.required = Some(true),
-                _ => return Err(format!("{key} needs a value: {key}=…")),
+                _ => return Err(MountOptionError::MissingValue(key.to_owned())),
             }
             return Ok(());
         };
-        let wrong = |want: &str| format!("invalid {key}={:?}: expected {want}", shortened(&value));
+        let wrong = |expected| MountOptionError::InvalidValue {
+            key: key.to_owned(),
+            value: shortened(&value),
+            expected,
+        };
         let switch = || match &value[..] {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
@@ -278,8 +302,7 @@ impl Values {
             "type" => {
                 self.kind = value.to_ascii_lowercase();
                 if !TYPES.contains(&&self.kind[..]) {
-                    let near = did_you_mean(&value, TYPES);
-                    return Err(format!("{}{near}", wrong(&any_of(TYPES))));
+                    return Err(MountOptionError::UnknownType(value));
                 }
             }
             "source" | "src" => self.source = value,
@@ -288,7 +311,7 @@ impl Values {
             "readwrite" | "rw" => self.writable = Some(switch()?),
             "required" => self.required = Some(switch()?),
             "size" => {
-                let size = ByteSize::from_str(&value).map_err(|error| error.to_string())?;
+                let size = ByteSize::from_str(&value)?;
                 self.size = Some(size.0);
             }
             "id" => self.id = value,

@@ -99,7 +99,7 @@ impl Dockerfile {
         for number in (0..=target).rev() {
             if let Origin::Stage(base) = plan.stages[number].base {
                 let spent = plan.globals.spend(self.stages[base].work_of_triggers());
-                spent.map_err(|reason| self.stages[number].place.error(reason))?;
+                spent.map_err(|reason| self.stages[number].place.error(reason.to_string()))?;
             }
             let needs = plan.needs(self, number);
             if needed.contains(&number) {

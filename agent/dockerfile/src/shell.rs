@@ -4,7 +4,7 @@
 use std::str::Chars;
 
 use crate::diagnostic::shortened;
-use crate::expansion_limit::Effort;
+use crate::expansion_limit::{Effort, LimitError};
 use crate::glob;
 
 /// Maximum size of an expanded word in bytes.
@@ -16,6 +16,36 @@ const MOST_COMPARED: usize = 1 << 24;
 
 /// A variable lookup function, which returns `None` for unset variables.
 pub(crate) type Lookup<'a> = dyn FnMut(&str) -> Option<String> + 'a;
+
+/// A word whose quotes or variables cannot be expanded.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ExpansionError {
+    #[error("unterminated quote: missing closing {0}")]
+    UnterminatedQuote(char),
+    #[error("missing closing {0} after ${{")]
+    UnterminatedSubstitution(char),
+    #[error("bad substitution ${{{0}: expected a variable name after ${{")]
+    MissingName(char),
+    #[error("bad substitution: expected -, + or ? after ${{{name}:")]
+    MissingOperator { name: String },
+    #[error("unsupported modifier {0:?} in ${{…}}")]
+    UnsupportedModifier(char),
+    #[error("{name} has no value")]
+    Required { name: String },
+    /// `${NAME?message}` failed. The message comes from the Dockerfile.
+    #[error("{name}: {message}")]
+    RequiredWithMessage { name: String, message: String },
+    #[error("${{…}} is nested more than {DEEPEST} levels deep")]
+    TooDeep,
+    #[error("expanded value is larger than {} MiB", LARGEST >> 20)]
+    TooLarge,
+    #[error("pattern and value are too long to match")]
+    MatchTooLong,
+    #[error(transparent)]
+    Pattern(#[from] glob::InvalidEscape),
+    #[error(transparent)]
+    Limit(#[from] LimitError),
+}
 
 /// Options that control how the lexer treats quotes, escapes and unset variables.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +80,7 @@ pub(crate) fn word(
     style: Style,
     effort: &Effort,
     lookup: &mut Lookup<'_>,
-) -> Result<String, String> {
+) -> Result<String, ExpansionError> {
     Ok(Lexer::new(text, style, effort, lookup).read(None, false)?.word)
 }
 
@@ -60,7 +90,7 @@ pub(crate) fn words(
     style: Style,
     effort: &Effort,
     lookup: &mut Lookup<'_>,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, ExpansionError> {
     let mut output = Lexer::new(text, style, effort, lookup).read(None, true)?;
     output.plain(' ');
     Ok(output.words)
@@ -97,17 +127,17 @@ impl<'a, 'l> Lexer<'a, 'l> {
         Self { rest: text.chars(), style, effort, lookup, depth: 0 }
     }
 
-    fn value(&mut self, name: &str) -> Result<Option<String>, String> {
+    fn value(&mut self, name: &str) -> Result<Option<String>, ExpansionError> {
         let value = (self.lookup)(name);
         self.effort.spend(value.as_ref().map_or(0, String::len))?;
         Ok(value)
     }
 
     /// Charges the cost of matching `pattern` against `value`.
-    fn compare(&self, pattern: &[glob::Token], value: &str) -> Result<(), String> {
+    fn compare(&self, pattern: &[glob::Token], value: &str) -> Result<(), ExpansionError> {
         match pattern.len().saturating_mul(value.len()) {
-            steps @ ..=MOST_COMPARED => self.effort.spend(steps),
-            _ => Err("pattern and value are too long to match".to_owned()),
+            steps @ ..=MOST_COMPARED => Ok(self.effort.spend(steps)?),
+            _ => Err(ExpansionError::MatchTooLong),
         }
     }
 
@@ -120,7 +150,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
     }
 
     /// Reads up to and including `stop`, or to the end of the input if `stop` is `None`.
-    fn read(&mut self, stop: Option<char>, split: bool) -> Result<Output, String> {
+    fn read(&mut self, stop: Option<char>, split: bool) -> Result<Output, ExpansionError> {
         let mut output = Output { split, ..Output::default() };
         while let Some(next) = self.peek() {
             if Some(next) == stop {
@@ -145,12 +175,12 @@ impl<'a, 'l> Lexer<'a, 'l> {
                 }
             }
             if output.word.len() > LARGEST {
-                return Err(too_large());
+                return Err(ExpansionError::TooLarge);
             }
         }
         match stop {
             None => Ok(output),
-            Some(stop) => Err(format!("missing closing {stop} after ${{")),
+            Some(stop) => Err(ExpansionError::UnterminatedSubstitution(stop)),
         }
     }
 
@@ -168,20 +198,20 @@ impl<'a, 'l> Lexer<'a, 'l> {
         text
     }
 
-    fn single_quoted(&mut self) -> Result<String, String> {
+    fn single_quoted(&mut self) -> Result<String, ExpansionError> {
         self.next();
         let rest = self.rest.as_str();
-        let end = rest.find('\'').ok_or("unterminated quote: missing closing '")?;
+        let end = rest.find('\'').ok_or(ExpansionError::UnterminatedQuote('\''))?;
         self.rest = rest[end + 1..].chars();
         let text = &rest[..end];
         Ok(if self.style.keep_quotes { format!("'{text}'") } else { text.to_owned() })
     }
 
-    fn double_quoted(&mut self) -> Result<String, String> {
+    fn double_quoted(&mut self) -> Result<String, ExpansionError> {
         self.next();
         let mut text = String::new();
         loop {
-            match self.peek().ok_or("unterminated quote: missing closing \"")? {
+            match self.peek().ok_or(ExpansionError::UnterminatedQuote('"'))? {
                 '"' => {
                     self.next();
                     return Ok(if self.style.keep_quotes { format!("\"{text}\"") } else { text });
@@ -203,19 +233,19 @@ impl<'a, 'l> Lexer<'a, 'l> {
                 }
             }
             if text.len() > LARGEST {
-                return Err(too_large());
+                return Err(ExpansionError::TooLarge);
             }
         }
     }
 
     /// Expands `$NAME` or `${NAME…}`.
-    fn dollar(&mut self) -> Result<String, String> {
+    fn dollar(&mut self) -> Result<String, ExpansionError> {
         self.next();
         if self.peek() == Some('{') {
             self.next();
             self.depth += 1;
             if self.depth > DEEPEST {
-                return Err(format!("${{…}} is nested more than {DEEPEST} levels deep"));
+                return Err(ExpansionError::TooDeep);
             }
             let value = self.braces();
             self.depth -= 1;
@@ -230,12 +260,12 @@ impl<'a, 'l> Lexer<'a, 'l> {
         Ok(value.unwrap_or_else(unset))
     }
 
-    fn braces(&mut self) -> Result<String, String> {
+    fn braces(&mut self) -> Result<String, ExpansionError> {
         if let Some(next @ ('{' | '}' | ':')) = self.peek() {
-            return Err(format!("bad substitution ${{{next}: expected a variable name after ${{"));
+            return Err(ExpansionError::MissingName(next));
         }
         let name = self.name();
-        let operator = self.next().ok_or("missing closing } after ${")?;
+        let operator = self.next().ok_or(ExpansionError::UnterminatedSubstitution('}'))?;
         match operator {
             '}' => match self.value(name)? {
                 None if self.style.keep_unset => Ok(format!("${{{name}}}")),
@@ -246,15 +276,20 @@ impl<'a, 'l> Lexer<'a, 'l> {
             '/' => self.replaced(name),
             ':' => match self.next() {
                 Some(operator @ ('-' | '+' | '?')) => self.alternative(name, operator, true),
-                _ => Err(format!("bad substitution: expected -, + or ? after ${{{name}:")),
+                _ => Err(ExpansionError::MissingOperator { name: name.to_owned() }),
             },
-            other => Err(format!("unsupported modifier {other:?} in ${{…}}")),
+            other => Err(ExpansionError::UnsupportedModifier(other)),
         }
     }
 
     /// Expands `${NAME-default}`, `${NAME+alternate}` or `${NAME?message}`. With a colon, an empty
     /// value counts as unset.
-    fn alternative(&mut self, name: &str, operator: char, colon: bool) -> Result<String, String> {
+    fn alternative(
+        &mut self,
+        name: &str,
+        operator: char,
+        colon: bool,
+    ) -> Result<String, ExpansionError> {
         let word = self.until('}', false)?;
         let value = self.value(name)?;
         if value.is_none() && self.style.keep_unset {
@@ -265,14 +300,17 @@ impl<'a, 'l> Lexer<'a, 'l> {
             ('+', value) => Ok(value.map_or_else(String::new, |_| word)),
             (_, Some(value)) => Ok(value),
             ('-', None) => Ok(word),
-            _ if word.is_empty() => Err(format!("{name} has no value")),
-            _ => Err(format!("{name}: {}", shortened(&word))),
+            _ if word.is_empty() => Err(ExpansionError::Required { name: name.to_owned() }),
+            _ => Err(ExpansionError::RequiredWithMessage {
+                name: name.to_owned(),
+                message: shortened(&word),
+            }),
         }
     }
 
     /// Expands `${NAME#prefix}` or `${NAME%suffix}`. A doubled operator removes the longest match
     /// instead of the shortest.
-    fn trimmed(&mut self, name: &str, operator: char) -> Result<String, String> {
+    fn trimmed(&mut self, name: &str, operator: char) -> Result<String, ExpansionError> {
         let written = self.until('}', true)?;
         let value = self.value(name)?;
         if value.is_none() && self.style.keep_unset {
@@ -294,7 +332,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
     }
 
     /// Expands `${NAME/pattern/text}`. With `//`, every match is replaced.
-    fn replaced(&mut self, name: &str) -> Result<String, String> {
+    fn replaced(&mut self, name: &str) -> Result<String, ExpansionError> {
         let all = self.peek() == Some('/');
         if all {
             self.next();
@@ -309,10 +347,10 @@ impl<'a, 'l> Lexer<'a, 'l> {
         let value = value.unwrap_or_default();
         let pattern = glob::of_shell(&written)?;
         self.compare(&pattern, &value)?;
-        glob::replace(&pattern, &value, &with, all, LARGEST).ok_or_else(too_large)
+        glob::replace(&pattern, &value, &with, all, LARGEST).ok_or(ExpansionError::TooLarge)
     }
 
-    fn until(&mut self, stop: char, keep_escapes: bool) -> Result<String, String> {
+    fn until(&mut self, stop: char, keep_escapes: bool) -> Result<String, ExpansionError> {
         let before = std::mem::replace(&mut self.style.keep_escapes, keep_escapes);
         let read = self.read(Some(stop), false);
         self.style.keep_escapes = before;
@@ -333,10 +371,6 @@ impl<'a, 'l> Lexer<'a, 'l> {
         self.rest = rest[length..].chars();
         &rest[..length]
     }
-}
-
-fn too_large() -> String {
-    format!("expanded value is larger than {} MiB", LARGEST >> 20)
 }
 
 #[cfg(test)]

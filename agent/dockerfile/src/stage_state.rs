@@ -4,6 +4,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::diagnostic::{Diagnostic, Errors, Place, shortened};
+use crate::expansion_limit::LimitError;
 use crate::expose::exposed_ports;
 use crate::heredoc::Marker;
 use crate::mount::Mount;
@@ -90,7 +91,7 @@ impl StageState {
     pub fn count(&self, further: usize, place: &Place) -> Result<(), Diagnostic> {
         let config = serde_json::to_string(&self.config).map_or(0, |text| text.len());
         let taken = self.scope.take(self.scope.size() + config + further);
-        taken.map_err(|reason| place.error(reason))
+        taken.map_err(|reason| place.error(reason.to_string()))
     }
 
     /// Removes the base's ONBUILD triggers from the config and parses them. They must run before
@@ -198,7 +199,7 @@ impl StageState {
             Kind::Env(pairs) => {
                 for (name, value) in expanded(pairs, scope)? {
                     let set = self.set_variable(name, value);
-                    set.map_err(|reason| instruction.place.error(reason))?;
+                    set.map_err(|reason| instruction.place.error(reason.to_string()))?;
                 }
             }
             Kind::Expose(texts) => {
@@ -212,7 +213,7 @@ impl StageState {
                             ))
                         })?;
                         let spent = scope.spend(ports.len() * A_PORT);
-                        spent.map_err(|reason| text.place().error(reason))?;
+                        spent.map_err(|reason| text.place().error(reason.to_string()))?;
                         let all = object(config, "ExposedPorts");
                         all.extend(ports.into_iter().map(|port| (port, json!({}))));
                     }
@@ -257,7 +258,7 @@ impl StageState {
         Ok(())
     }
 
-    fn set_variable(&mut self, name: String, value: String) -> Result<(), String> {
+    fn set_variable(&mut self, name: String, value: String) -> Result<(), LimitError> {
         let all = list(&mut self.config, "Env");
         if self.scope.get(&name).is_some() {
             self.scope.spend(all.len())?;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::diagnostic::{Diagnostic, Place};
-use crate::expansion_limit::Effort;
-use crate::shell::{self, Style};
+use crate::expansion_limit::{Effort, LimitError};
+use crate::shell::{self, ExpansionError, Style};
 use crate::{Argument, Instruction, Kind};
 
 /// Maximum total bytes of variables and expanded values across all stages. The limit is needed
@@ -146,7 +146,7 @@ impl Scope {
         };
         self.declared.insert(name.clone());
         if let Some(value) = value {
-            self.take(value.len()).map_err(|reason| place.error(reason))?;
+            self.take(value.len()).map_err(|reason| place.error(reason.to_string()))?;
             self.set(name.clone(), value);
         }
         Ok(())
@@ -157,7 +157,7 @@ impl Scope {
     }
 
     /// Expands `text` without word splitting.
-    pub(crate) fn word(&self, text: &str, style: Style) -> Result<String, String> {
+    pub(crate) fn word(&self, text: &str, style: Style) -> Result<String, ExpansionError> {
         let mut word = shell::word(text, style, &self.outside.effort, &mut self.lookup())?;
         // The string may be stored, so release its spare capacity.
         word.shrink_to_fit();
@@ -166,26 +166,23 @@ impl Scope {
     }
 
     /// Expands `text` and splits the result into words.
-    pub(crate) fn words(&self, text: &str, style: Style) -> Result<Vec<String>, String> {
+    pub(crate) fn words(&self, text: &str, style: Style) -> Result<Vec<String>, ExpansionError> {
         let words = shell::words(text, style, &self.outside.effort, &mut self.lookup())?;
         self.take(words.iter().map(String::len).sum())?;
         Ok(words)
     }
 
     /// Charges upcoming work, measured in characters, against the expansion budget.
-    pub(crate) fn spend(&self, characters: usize) -> Result<(), String> {
+    pub(crate) fn spend(&self, characters: usize) -> Result<(), LimitError> {
         self.outside.effort.spend(characters)
     }
 
     /// Charges `bytes` against the memory budget shared by all stages.
-    pub(crate) fn take(&self, bytes: usize) -> Result<(), String> {
+    pub(crate) fn take(&self, bytes: usize) -> Result<(), LimitError> {
         let left = &self.outside.room.0;
         let take = |left: usize| left.checked_sub(bytes);
         let taken = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
-        taken.map(drop).map_err(|_| {
-            let most = ROOM >> 20;
-            format!("the variables and settings of all stages are larger than {most} MiB in total")
-        })
+        taken.map(drop).map_err(|_| LimitError::Size { max_mib: ROOM >> 20 })
     }
 
     /// Returns the approximate memory used by the variables, in bytes.

@@ -10,6 +10,7 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 use crate::stack::Names;
 use crate::tree::{Node, Value};
+use crate::value_error::ValueError;
 
 pub(super) fn read(names: &Names<'_>, section: &mut Section<'_>, log: &mut Log) -> ContainerSpec {
     let mut spec = ContainerSpec {
@@ -59,30 +60,26 @@ pub(super) fn read(names: &Names<'_>, section: &mut Section<'_>, log: &mut Log) 
     spec
 }
 
-fn working_dir(text: &str) -> Result<String, String> {
+fn working_dir(text: &str) -> Result<String, ValueError> {
     match text.is_empty() || text.starts_with('/') {
         true => Ok(text.to_owned()),
-        false => Err(format!("{text:?} is not an absolute path")),
+        false => Err(ValueError::RelativePath(text.to_owned())),
     }
 }
 
-fn hostname(text: &str) -> Result<String, String> {
+fn hostname(text: &str) -> Result<String, ValueError> {
     /// `HOST_NAME_MAX` of gethostname(2).
     const LONGEST: usize = 64;
     match text.len() <= LONGEST || template::is_meant(text) {
         true => Ok(text.to_owned()),
-        false => {
-            Err(format!("the hostname is {} bytes long; the maximum is {LONGEST}", text.len()))
-        }
+        false => Err(ValueError::HostnameTooLong { length: text.len(), max: LONGEST }),
     }
 }
 
-fn stop_signal(text: &str) -> Result<String, String> {
+fn stop_signal(text: &str) -> Result<String, ValueError> {
     match text.is_empty() || signal::parse(text).is_some() {
         true => Ok(text.to_owned()),
-        false => {
-            Err(format!("invalid signal {text:?}: expected a name such as SIGTERM, or a number"))
-        }
+        false => Err(ValueError::invalid("signal", text, "a name such as SIGTERM, or a number")),
     }
 }
 

@@ -7,6 +7,7 @@ use super::{device, generic_resources, placement, update};
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 use crate::stack::Names;
+use crate::value_error::ValueError;
 
 /// Converts all `deploy:` attributes except the mode and replica count.
 pub(super) fn read(
@@ -57,9 +58,8 @@ pub(super) fn read(
     deploy.finish(log);
 }
 
-fn priority(text: &str) -> Result<i32, String> {
-    let (least, most) = (i32::MIN, i32::MAX);
-    text.parse().map_err(|_| format!("{text:?} is not an integer from {least} to {most}"))
+fn priority(text: &str) -> Result<i32, ValueError> {
+    text.parse().map_err(|_| ValueError::Priority(text.to_owned()))
 }
 
 /// Copies the CPU, memory and PID values into `amounts`. Zero means unset and is skipped.
@@ -101,14 +101,14 @@ fn restart(mut section: Section<'_>, task: &mut TaskSpec, is_job: bool, log: &mu
 }
 
 /// Parses a CPU count such as `0.5` into nano-CPUs.
-pub(super) fn cpus(text: &str) -> Result<i64, String> {
+pub(super) fn cpus(text: &str) -> Result<i64, ValueError> {
     match text.parse::<f64>() {
         Ok(cpus) if (0.0..=100_000.0).contains(&cpus) => Ok((cpus * 1e9).round() as i64),
-        _ => Err(format!("invalid CPU count {text:?}: expected a number such as 0.5")),
+        _ => Err(ValueError::invalid("CPU count", text, "a number such as 0.5")),
     }
 }
 
 /// Parses a byte count. Negative values mean unlimited and become 0.
-pub(crate) fn bytes(text: &str) -> Result<i64, String> {
+pub(crate) fn bytes(text: &str) -> Result<i64, ValueError> {
     whole::<i64>(text).map(|bytes| bytes.max(0))
 }

@@ -19,7 +19,7 @@ pub(super) fn read(reservations: &mut Section<'_>, log: &mut Log) -> Vec<Generic
         });
         let count = spec.parsed("value", log, |text| match whole::<u64>(text) {
             Ok(0) => Err("want 1 or more".to_owned()),
-            count => count,
+            count => count.map_err(|error| error.to_string()),
         });
         let Some((kind, count)) = kind.zip(count) else { continue };
         if read.iter().any(|other| other.kind == kind) {

@@ -9,6 +9,7 @@ use shoal_proto::v1::{PullPolicy, TaskSpec};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
+use crate::value_error::ValueError;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -30,7 +31,7 @@ pub(super) fn read(service: &mut Section<'_>, task: &mut TaskSpec, log: &mut Log
 
 /// Validates a pull policy name. Requirements on related attributes are checked when the service is
 /// converted.
-pub(crate) fn check_policy(text: &str) -> Result<(), String> {
+pub(crate) fn check_policy(text: &str) -> Result<(), ValueError> {
     match text {
         "build" | "if_not_present" | "refresh" => Ok(()),
         _ => policy(text, None).map(drop),
@@ -41,25 +42,23 @@ pub(crate) fn check_policy(text: &str) -> Result<(), String> {
 fn policy(
     text: &str,
     after: Option<ProtoDuration>,
-) -> Result<(PullPolicy, Option<ProtoDuration>), String> {
+) -> Result<(PullPolicy, Option<ProtoDuration>), ValueError> {
     let every = |time| Ok((PullPolicy::Always, Some(proto_duration(time))));
     match text {
         "always" => Ok((PullPolicy::Always, None)),
         "never" => Ok((PullPolicy::Never, None)),
         "missing" => Ok((PullPolicy::Missing, None)),
-        "refresh" if after.is_none() => {
-            Err("refresh requires pull_refresh_after, such as 24h".to_owned())
-        }
+        "refresh" if after.is_none() => Err(ValueError::MissingRefreshInterval),
         "refresh" => Ok((PullPolicy::Always, after)),
         "daily" => every(DAY),
         "weekly" => every(7 * DAY),
-        "build" => Err("the build policy requires a build: section".to_owned()),
+        "build" => Err(ValueError::MissingBuild),
         _ => match text.strip_prefix("every_").map(duration::parse) {
-            Some(Ok(time)) => every(time),
-            Some(Err(error)) => Err(error.to_string()),
-            None => Err(format!(
-                "invalid value {text:?}: expected always, missing, never, daily, weekly or \
-                 every_12h"
+            Some(time) => every(time?),
+            None => Err(ValueError::invalid(
+                "value",
+                text,
+                "always, missing, never, daily, weekly or every_12h",
             )),
         },
     }

@@ -6,6 +6,7 @@ use super::deploy::{bytes, cpus};
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 use crate::tree::Place;
+use crate::value_error::ValueError;
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> ContainerLimits {
     for key in ["cpu_count", "cpu_percent"] {
@@ -42,7 +43,7 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> ContainerLimits 
 }
 
 /// Parses `memswap_limit`, where -1 means unlimited.
-fn swap(text: &str) -> Result<i64, String> {
+fn swap(text: &str) -> Result<i64, ValueError> {
     whole::<i64>(text).map(|bytes| bytes.max(-1))
 }
 
@@ -73,10 +74,10 @@ fn block_io(mut section: Section<'_>, log: &mut Log) -> BlockIo {
     read
 }
 
-fn weight(text: &str) -> Result<u32, String> {
+fn weight(text: &str) -> Result<u32, ValueError> {
     match whole::<u32>(text) {
         Ok(weight @ (0 | 10..=1000)) => Ok(weight),
-        _ => Err(format!("invalid weight {text:?}: expected 10 to 1000")),
+        _ => Err(ValueError::invalid("weight", text, "10 to 1000")),
     }
 }
 

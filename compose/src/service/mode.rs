@@ -6,6 +6,7 @@ use shoal_proto::v1::{GlobalJobMode, GlobalMode, ReplicatedJobMode, ReplicatedMo
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 use crate::tree::Place;
+use crate::value_error::ValueError;
 
 /// A value of `deploy.mode`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,10 +29,10 @@ impl Kind {
         }
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         Self::ALL.into_iter().find(|kind| kind.name() == text).ok_or_else(|| {
             let all = "replicated, global, replicated-job or global-job";
-            format!("invalid mode {text:?}: expected {all}")
+            ValueError::invalid("mode", text, all)
         })
     }
 }

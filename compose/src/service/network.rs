@@ -114,7 +114,7 @@ pub(super) fn read(
     read
 }
 
-fn mac_address(text: &str) -> Result<String, String> {
+fn mac_address(text: &str) -> Result<String, mac::MacError> {
     mac::parse(text).map(mac::text)
 }
 

@@ -1,10 +1,12 @@
 //! Converts `deploy.placement` and `platform`, which restrict where tasks run.
 
+use shoal_proto::spec::platform::PlatformError;
 use shoal_proto::v1::{Affinity, Placement, PlacementStrategy, Platform};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 use crate::stack::Names;
+use crate::value_error::ValueError;
 
 /// Converts `deploy.placement`. Returns `None` if nothing is set.
 pub(super) fn read(
@@ -58,32 +60,29 @@ fn affinities(
 
 /// Returns a service's cluster-wide name. A name that this project does not define is used
 /// unchanged.
-fn service(names: &Names<'_>, name: &str) -> Result<String, &'static str> {
+fn service(names: &Names<'_>, name: &str) -> Result<String, ValueError> {
     match name {
-        "" => Err("expected a service name"),
+        "" => Err(ValueError::EmptyServiceName),
         name if names.has_service(name) => Ok(names.full(name)),
         name => Ok(name.to_owned()),
     }
 }
 
 /// Checks the prefix of a topology key. The managers validate the rest.
-fn topology(text: &str) -> Result<String, String> {
+fn topology(text: &str) -> Result<String, ValueError> {
     if text.starts_with("node.") || text.starts_with("engine.labels.") {
         return Ok(text.to_owned());
     }
-    Err(format!(
-        "invalid topology key {text:?}: expected a node attribute such as node.labels.zone"
-    ))
+    Err(ValueError::invalid("topology key", text, "a node attribute such as node.labels.zone"))
 }
 
 /// Parses `OS[/ARCHITECTURE[/VARIANT]]` (Compose Specification, "platform").
-pub(crate) fn platform(text: &str) -> Result<Platform, String> {
+pub(crate) fn platform(text: &str) -> Result<Platform, PlatformError> {
     let is_word = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric());
     if is_word(text) {
         return Ok(Platform { os: text.to_lowercase(), ..Platform::default() });
     }
-    let read = text.parse::<shoal_proto::spec::platform::Platform>();
-    read.map(Platform::from).map_err(|error| error.to_string())
+    text.parse::<shoal_proto::spec::platform::Platform>().map(Platform::from)
 }
 
 #[cfg(test)]

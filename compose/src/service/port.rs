@@ -4,7 +4,7 @@ use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
-use crate::short_syntax::{address, protocol, range};
+use crate::short_syntax::{PortError, address, protocol, range};
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Vec<PortSpec> {
     let path = service.at("ports");
@@ -26,13 +26,13 @@ const WEIGHT: usize = 9;
 fn one(mut section: Section<'_>, log: &mut Log) -> Option<PortSpec> {
     let target = section.parsed("target", log, |text| match whole::<u32>(text) {
         Ok(port @ 1..=65535) => Ok(port),
-        _ => Err(format!("{text:?} is not a port from 1 to 65535")),
+        _ => Err(PortError::Number(text.to_owned())),
     });
     let published = section.parsed("published", log, |text| range(text, 0));
     let host_ip = section.parsed("host_ip", log, address);
     let name = section.text("name");
     let protocol = section.parsed("protocol", log, |text| {
-        Ok::<_, String>(match protocol(text)? {
+        Ok::<_, PortError>(match protocol(text)? {
             "udp" => PortProtocol::Udp,
             "sctp" => PortProtocol::Sctp,
             _ => PortProtocol::Tcp,
@@ -82,7 +82,7 @@ fn proxy_protocol(
 }
 
 /// Validates an `expose:` entry: `PORT[-PORT][/PROTOCOL]`.
-pub(super) fn exposed(text: &str) -> Result<(), String> {
+pub(super) fn exposed(text: &str) -> Result<(), PortError> {
     let ports = match text.split_once('/') {
         Some((ports, name)) => {
             protocol(name)?;

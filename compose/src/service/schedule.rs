@@ -8,6 +8,18 @@ use crate::mapping_reader::Section;
 
 const NAMES: [&str; 6] = ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@hourly"];
 
+/// A malformed cron expression.
+#[derive(Debug, thiserror::Error)]
+enum CronError {
+    #[error("unknown schedule {0:?}; valid values: {names}", names = NAMES.join(", "))]
+    UnknownName(String),
+    #[error(
+        "{text:?} has {count} fields; expected five fields (minute, hour, day, month, weekday) \
+         or a name such as @daily"
+    )]
+    FieldCount { text: String, count: usize },
+}
+
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<Schedule> {
     let mut section = service.part("x-shoal-schedule")?;
     let mut schedule = Schedule {
@@ -26,17 +38,12 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<Schedule>
     Some(schedule)
 }
 
-fn cron(text: &str) -> Result<String, String> {
+fn cron(text: &str) -> Result<String, CronError> {
     let fields: Vec<&str> = text.split_whitespace().collect();
     match fields[..] {
         [name] if NAMES.contains(&name) => Ok(name.to_owned()),
-        [name] if name.starts_with('@') => {
-            Err(format!("unknown schedule {name:?}; valid values: {}", NAMES.join(", ")))
-        }
+        [name] if name.starts_with('@') => Err(CronError::UnknownName(name.to_owned())),
         [_, _, _, _, _] => Ok(fields.join(" ")),
-        _ => {
-            let rule = "expected five fields (minute, hour, day, month, weekday) or a name such as";
-            Err(format!("{text:?} has {} fields; {rule} @daily", fields.len()))
-        }
+        _ => Err(CronError::FieldCount { text: text.to_owned(), count: fields.len() }),
     }
 }

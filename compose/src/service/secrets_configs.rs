@@ -5,6 +5,7 @@ use shoal_proto::v1::{PayloadKind, PayloadReference};
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
 use crate::stack::Names;
+use crate::value_error::ValueError;
 
 pub(super) fn read(
     names: &Names<'_>,
@@ -97,12 +98,14 @@ fn folder(kind: PayloadKind) -> &'static str {
 }
 
 /// Resolves a target to an absolute file path in the container.
-fn target(kind: PayloadKind, text: &str) -> Result<String, String> {
+fn target(kind: PayloadKind, text: &str) -> Result<String, ValueError> {
     let folder = if text.starts_with('/') { "" } else { folder(kind) };
     let parts: Vec<&str> = text.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     if parts.is_empty() || parts.contains(&"..") || text.ends_with('/') {
-        return Err(format!(
-            "invalid target {text:?}: expected a file path that does not contain \"..\""
+        return Err(ValueError::invalid(
+            "target",
+            text,
+            "a file path that does not contain \"..\"",
         ));
     }
     Ok(format!("{folder}/{}", parts.join("/")))

@@ -4,6 +4,7 @@ use shoal_proto::v1::{UpdateConfig, UpdateFailureAction, UpdateOrder};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, whole};
+use crate::value_error::ValueError;
 
 pub(super) const UPDATE: &str = "update_config";
 pub(super) const ROLLBACK: &str = "rollback_config";
@@ -38,9 +39,9 @@ pub(super) fn read(deploy: &mut Section<'_>, key: &str, log: &mut Log) -> Option
     (config != UpdateConfig::default()).then_some(config)
 }
 
-fn ratio(text: &str) -> Result<f64, String> {
+fn ratio(text: &str) -> Result<f64, ValueError> {
     match text.parse::<f64>() {
         Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok(ratio),
-        _ => Err(format!("invalid ratio {text:?}: expected a number from 0 to 1, such as 0.2")),
+        _ => Err(ValueError::invalid("ratio", text, "a number from 0 to 1, such as 0.2")),
     }
 }

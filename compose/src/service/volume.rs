@@ -9,6 +9,7 @@ use crate::number;
 use crate::path;
 use crate::stack::Names;
 use crate::tree::{Place, Value};
+use crate::value_error::ValueError;
 
 pub(super) fn read(names: &Names<'_>, service: &mut Section<'_>, log: &mut Log) -> Vec<Mount> {
     let path = service.at("volumes");
@@ -53,12 +54,12 @@ fn is_dockers_socket(source: &str) -> bool {
 }
 
 /// Validates a subpath within a volume or image.
-fn part(text: &str) -> Result<String, String> {
+fn part(text: &str) -> Result<String, ValueError> {
     let mut parts = text.split('/').filter(|part| !matches!(*part, "" | "."));
     match text.starts_with('/') || parts.any(|part| part == "..") {
-        true => Err(format!(
-            "invalid subpath {text:?}: expected a relative path such as a/b, without \"..\""
-        )),
+        true => {
+            Err(ValueError::invalid("subpath", text, "a relative path such as a/b, without \"..\""))
+        }
         false => Ok(text.to_owned()),
     }
 }

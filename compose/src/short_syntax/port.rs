@@ -6,6 +6,21 @@ use std::ops::RangeInclusive;
 use crate::normalize::Reader;
 use crate::tree::{Node, Value};
 
+/// An invalid part of a port mapping.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PortError {
+    #[error("invalid IP address {0:?}")]
+    Address(String),
+    #[error("invalid protocol {0:?}: expected tcp, udp or sctp")]
+    Protocol(String),
+    #[error("{0:?} is not a port from 1 to 65535")]
+    Number(String),
+    #[error("invalid range {0}: the start is greater than the end")]
+    ReversedRange(String),
+    #[error("both ranges must have the same length")]
+    RangeLengths,
+}
+
 /// Expands short-syntax ports to one long-syntax entry per target port.
 pub(crate) fn ports(reader: &mut Reader<'_>, node: &mut Node) {
     let Value::List(items) = &mut node.value else { return };
@@ -50,7 +65,7 @@ struct Ports {
 }
 
 impl Ports {
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, PortError> {
         let (addresses, protocol) = match text.split_once('/') {
             Some((addresses, name)) => (addresses, protocol(name)?),
             None => (text, "tcp"),
@@ -79,7 +94,7 @@ impl Ports {
         };
         match published.as_ref().is_none_or(is_alike) {
             true => Ok(Self { host_ip, published, targets, protocol }),
-            false => Err("both ranges must have the same length".to_owned()),
+            false => Err(PortError::RangeLengths),
         }
     }
 
@@ -118,30 +133,30 @@ fn length(range: &RangeInclusive<u32>) -> usize {
 
 /// Parses an IP address and returns its canonical form, so that addresses can be compared as
 /// strings.
-pub(crate) fn address(text: &str) -> Result<String, String> {
+pub(crate) fn address(text: &str) -> Result<String, PortError> {
     match text.parse::<IpAddr>() {
         Ok(address) => Ok(address.to_string()),
-        Err(_) => Err(format!("invalid IP address {text:?}")),
+        Err(_) => Err(PortError::Address(text.to_owned())),
     }
 }
 
-pub(crate) fn protocol(text: &str) -> Result<&'static str, String> {
+pub(crate) fn protocol(text: &str) -> Result<&'static str, PortError> {
     let known = ["tcp", "udp", "sctp"].into_iter().find(|known| known.eq_ignore_ascii_case(text));
-    known.ok_or_else(|| format!("invalid protocol {text:?}: expected tcp, udp or sctp"))
+    known.ok_or_else(|| PortError::Protocol(text.to_owned()))
 }
 
 /// Parses `PORT[-PORT]`, accepting ports from `least` to 65535.
-pub(crate) fn range(text: &str, least: u32) -> Result<RangeInclusive<u32>, String> {
+pub(crate) fn range(text: &str, least: u32) -> Result<RangeInclusive<u32>, PortError> {
     let number = |text: &str| match text.parse::<u32>() {
         Ok(port) if (least..=65535).contains(&port) => Ok(port),
-        _ => Err(format!("{text:?} is not a port from 1 to 65535")),
+        _ => Err(PortError::Number(text.to_owned())),
     };
     let (first, last) = match text.split_once('-') {
         Some((first, last)) => (number(first)?, number(last)?),
         None => (number(text)?, number(text)?),
     };
     if first > last {
-        return Err(format!("invalid range {text}: the start is greater than the end"));
+        return Err(PortError::ReversedRange(text.to_owned()));
     }
     Ok(first..=last)
 }

@@ -4,13 +4,22 @@ use crate::normalize::Reader;
 use crate::path;
 use crate::tree::{Map, Node, Origin, Place, Value};
 
+/// An invalid volume in the short syntax.
+#[derive(Debug, thiserror::Error)]
+enum VolumeSyntaxError {
+    #[error("{0:?} is invalid: expected [SOURCE:]TARGET[:OPTIONS]")]
+    Malformed(String),
+    #[error("{text:?}: unknown option {option:?}")]
+    UnknownOption { text: String, option: String },
+}
+
 /// Expands a service's mount to long syntax and makes a bind source absolute.
 pub(crate) fn volume(reader: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(text) = &node.value {
         match short(text) {
             Ok(entries) => node.value = Node::map(node.place, entries).value,
             Err(rule) => {
-                reader.refuse(node.place, format!("{text:?}{rule}"));
+                reader.refuse(node.place, rule);
                 node.value = Value::Wrong;
             }
         }
@@ -78,7 +87,7 @@ fn split(text: &str) -> Vec<&str> {
     }
 }
 
-fn short(text: &str) -> Result<Vec<(String, Value)>, String> {
+fn short(text: &str) -> Result<Vec<(String, Value)>, VolumeSyntaxError> {
     let parts = split(text);
     let (source, target, options) = match parts[..] {
         [target] if !target.is_empty() => ("", target, ""),
@@ -86,7 +95,7 @@ fn short(text: &str) -> Result<Vec<(String, Value)>, String> {
         [source, target, options] if !source.is_empty() && !target.is_empty() => {
             (source, target, options)
         }
-        _ => return Err(" is invalid: expected [SOURCE:]TARGET[:OPTIONS]".to_owned()),
+        _ => return Err(VolumeSyntaxError::Malformed(text.to_owned())),
     };
     let kind = if is_path(source) { "bind" } else { "volume" };
     let text_of = |text: &str| Value::Text(text.to_owned());
@@ -105,7 +114,12 @@ fn short(text: &str) -> Result<Vec<(String, Value)>, String> {
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                 bind.push(("propagation".to_owned(), text_of(option)));
             }
-            _ => return Err(format!(": unknown option {option:?}")),
+            _ => {
+                return Err(VolumeSyntaxError::UnknownOption {
+                    text: text.to_owned(),
+                    option: option.to_owned(),
+                });
+            }
         }
     }
     for (name, options) in [("bind", bind), ("volume", volume)] {

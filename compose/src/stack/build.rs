@@ -12,6 +12,7 @@ use crate::mapping_reader::Section;
 use crate::service::{bytes, extra_hosts, platform, ulimits};
 use crate::tree::Node;
 use crate::validate::{Edges, cycles};
+use crate::value_error::ValueError;
 
 /// The build configuration of a service's image.
 #[derive(Debug, Clone, PartialEq)]
@@ -168,10 +169,10 @@ fn image(node: &Node, service: &StackService, log: &mut Log) -> String {
 }
 
 /// Validates the network mode for `RUN` steps. The project's networks are not available to builds.
-fn network(text: &str) -> Result<String, String> {
+fn network(text: &str) -> Result<String, ValueError> {
     match text {
         "" | "default" | "host" | "none" => Ok(text.to_owned()),
-        _ => Err(format!("invalid build network {text:?}: expected default, host or none")),
+        _ => Err(ValueError::invalid("build network", text, "default, host or none")),
     }
 }
 

@@ -6,6 +6,7 @@
 //! ([`shoal_proto::net::dual_stack`]).
 
 mod address;
+mod error;
 mod host_routes;
 mod pool;
 mod port;
@@ -26,6 +27,7 @@ use crate::store::{
 };
 
 pub(crate) use address::wanted;
+use error::AllocationError;
 pub use port::{PortClash, clash};
 pub(crate) use subnet::Given;
 
@@ -154,7 +156,8 @@ impl Allocator {
         for wanted in &task.spec.networks {
             match self.attach(view, wanted, given) {
                 Ok(attachment) => networks.push(attachment),
-                Err(reason) => {
+                Err(error) => {
+                    let reason = error.to_string();
                     for held in &networks {
                         given.remove(&(held.network, held.address.addr()));
                         self.full.remove(&held.network);
@@ -184,13 +187,16 @@ impl Allocator {
         view: &Store,
         wanted: &NetworkAttachmentSpec,
         given: &mut BTreeSet<(NetworkId, IpAddr)>,
-    ) -> Result<Attachment, String> {
+    ) -> Result<Attachment, AllocationError> {
         let network = wanted.network_id.parse().ok().and_then(|id| view.network(id));
         let Some(network) = network else {
-            return Err(format!("network {} does not exist", wanted.network_id));
+            return Err(AllocationError::UnknownNetwork(wanted.network_id.clone()));
         };
         let Some(subnet) = network.subnet else {
-            return Err(subnet::choose(view, &network.spec).err().unwrap_or_default());
+            let cause = addresses(view, &network.spec).err();
+            return Err(
+                cause.unwrap_or_else(|| AllocationError::NoSubnet(network.spec.name.clone()))
+            );
         };
         let wanted_address = address::wanted(network, wanted)?;
         let address = if wanted_address.is_empty() {
@@ -270,9 +276,9 @@ pub(crate) fn for_container(
     store: &Store,
     network: &Network,
     wanted: &str,
-) -> Result<IpNet, String> {
+) -> Result<IpNet, AllocationError> {
     let Some(subnet) = network.subnet else {
-        return Err(format!("network {} has no subnet yet", network.spec.name));
+        return Err(AllocationError::NoSubnet(network.spec.name.clone()));
     };
     let address = if wanted.is_empty() {
         let asked = asked(store, store.services());
@@ -298,15 +304,19 @@ fn last_of_containers(store: &Store, network: &Network, pool: &pool::Pool) -> Op
     held.filter_map(|held| pool.after(held.address.addr())).max()
 }
 
-fn full(network: &Network, subnet: IpNet) -> String {
-    let (name, range) = (&network.spec.name, &network.spec.ip_range);
-    let part = if range.is_empty() { String::new() } else { format!("the range {range} of ") };
-    format!("network {name} is full: {part}{subnet} has no free address")
+fn full(network: &Network, subnet: IpNet) -> AllocationError {
+    let (network, range) = (network.spec.name.clone(), network.spec.ip_range.clone());
+    if range.is_empty() {
+        AllocationError::Full { network, subnet }
+    } else {
+        AllocationError::RangeFull { network, range, subnet }
+    }
 }
 
 /// Chooses the subnets and gateway for a new network.
-pub(crate) fn addresses(store: &Store, spec: &NetworkSpec) -> Result<Given, String> {
+pub(crate) fn addresses(store: &Store, spec: &NetworkSpec) -> Result<Given, AllocationError> {
     subnet::choose(store, spec)
+        .map_err(|source| AllocationError::Subnet { network: spec.name.clone(), source })
 }
 
 /// Records the update and applies it to `view`, so that later allocations in this run see it.

@@ -114,8 +114,8 @@ pub fn place(
         if networks.iter().any(|placed| placed.network == network.id) {
             return Err(PlaceError::Twice { name: name.clone() });
         }
-        let address =
-            allocator::wanted(network, one).map_err(|reason| PlaceError::Address { reason })?;
+        let address = allocator::wanted(network, one)
+            .map_err(|reason| PlaceError::Address { reason: reason.to_string() })?;
         let mut held = old.into_iter().flat_map(|old| &old.networks);
         let held = held
             .find(|held| held.network == network.id)
@@ -128,7 +128,7 @@ pub fn place(
             None => {
                 changes.expect(&Object::Network(Arc::clone(network)));
                 allocator::for_container(store, network, &address)
-                    .map_err(|reason| PlaceError::Address { reason })?
+                    .map_err(|reason| PlaceError::Address { reason: reason.to_string() })?
             }
         };
         networks.push(Attachment { network: network.id, address, aliases: one.aliases.clone() });

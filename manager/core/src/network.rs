@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use shoal_proto::NetworkId;
 use shoal_proto::api::time::system_time;
-use shoal_proto::net::dual_stack::Pairs;
+use shoal_proto::net::dual_stack::{DualStackError, Pairs};
 use shoal_proto::net::{ip_range, mtu};
 use shoal_proto::v1::{NetworkSpec, PruneNetworksRequest};
 
@@ -14,6 +14,31 @@ use crate::context::Context;
 use crate::name::{NAME_RULE, is_name};
 use crate::revision;
 use crate::store::{Changes, Container, Key, Network, Object, Store};
+
+/// An invalid field in a network spec.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FieldError {
+    /// The name belongs to a predefined network.
+    #[error("the name is reserved for a predefined network; choose another name")]
+    ReservedName,
+    /// The MTU is invalid.
+    #[error("mtu: {0}")]
+    Mtu(#[source] mtu::MtuError),
+    /// The allocation range is invalid.
+    #[error("ip_range: {0}")]
+    IpRange(#[source] ip_range::IpRangeError),
+    /// The IPv4 and IPv6 address pairs are invalid.
+    #[error("pairs: {0}")]
+    Pairs(#[source] DualStackError),
+    /// An auxiliary address is invalid.
+    #[error("aux_addresses: {name}: {source}")]
+    AuxAddress {
+        /// The name of the address.
+        name: String,
+        /// The cause.
+        source: ip_range::IpRangeError,
+    },
+}
 
 /// Error returned when a network cannot be created or removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -35,8 +60,8 @@ pub enum NetworkError {
     Field {
         /// The network name.
         name: String,
-        /// Description of the invalid field and the violated rule.
-        rule: String,
+        /// The invalid field and the violated rule.
+        rule: FieldError,
     },
     /// No subnet could be allocated.
     #[error("{reason}")]
@@ -78,8 +103,7 @@ pub fn create(
     }
     // These names have a special meaning for `--network`.
     if ["bridge", "default", "host", "none"].contains(&spec.name.as_str()) {
-        let rule = "the name is reserved for a predefined network; choose another name".to_owned();
-        return Err(NetworkError::Field { name: spec.name, rule });
+        return Err(NetworkError::Field { name: spec.name, rule: FieldError::ReservedName });
     }
     if let Err(rule) = check_fields(&spec) {
         return Err(NetworkError::Field { name: spec.name, rule });
@@ -110,7 +134,9 @@ pub(crate) fn create_all(
     let mut view = store.clone();
     for network in networks {
         let given = allocator::addresses(&view, &network.spec);
-        let network = given.map_err(|reason| NetworkError::Addresses { reason })?.of(network);
+        let network = given
+            .map_err(|reason| NetworkError::Addresses { reason: reason.to_string() })?
+            .of(network);
         // Omit the stack, which may not exist in the view yet.
         let mut shown = Changes::default();
         shown.create(context, Network { stack: None, ..network.clone() });
@@ -123,13 +149,13 @@ pub(crate) fn create_all(
 
 /// Validates the parts of a spec that do not depend on cluster state. The error names the invalid
 /// field.
-pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), String> {
-    mtu::check(spec).map_err(|error| format!("mtu: {error}"))?;
-    ip_range::range(spec).map_err(|error| format!("ip_range: {error}"))?;
-    Pairs::of(spec).map_err(|error| format!("pairs: {error}"))?;
+pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), FieldError> {
+    mtu::check(spec).map_err(FieldError::Mtu)?;
+    ip_range::range(spec).map_err(FieldError::IpRange)?;
+    Pairs::of(spec).map_err(FieldError::Pairs)?;
     for (name, address) in &spec.aux_addresses {
         ip_range::reserved(spec, address)
-            .map_err(|error| format!("aux_addresses: {name}: {error}"))?;
+            .map_err(|source| FieldError::AuxAddress { name: name.clone(), source })?;
     }
     Ok(())
 }

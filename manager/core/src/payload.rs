@@ -138,7 +138,8 @@ pub fn check(spec: &PayloadSpec, data: &[u8]) -> Result<(), PayloadError> {
         size if size > most => Err(PayloadError::TooLarge { kind, name, size, most }),
         _ if spec.is_template => {
             let text = std::str::from_utf8(data).map_err(|_| "a template is text".to_owned());
-            let checked = text.and_then(template::check);
+            let checked =
+                text.and_then(|text| template::check(text).map_err(|error| error.to_string()));
             checked.map_err(|reason| PayloadError::Template { kind, name, reason })
         }
         _ => Ok(()),

@@ -155,7 +155,7 @@ impl Pass<'_> {
         }
         let mut reason = match kind.find((self.store, &self.added), task, self.loads, context.now) {
             Ok(index) => return self.assign(kind, index, task, context, changes),
-            Err(reason) => reason,
+            Err(reason) => reason.to_string(),
         };
         let evicted = self.preemption.make_room(self.store, kind, task, self.loads);
         if let Some(room) = evicted {

@@ -4,22 +4,34 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::KeyPair;
-use shoal_rpc::identity::NodeIdentity;
+use shoal_rpc::identity::{IdentityError, NodeIdentity};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::x509::AttributeTypeAndValue;
 
 use super::{CLOCK_SKEW, CaError, ROOT_NAME};
 
-fn cluster(certificate: &X509Certificate<'_>) -> Result<String, String> {
+/// An invalid certificate subject. Callers prefix the message with "the certificate".
+#[derive(Debug, thiserror::Error)]
+enum SubjectError {
+    #[error("has no {0} in its subject")]
+    Missing(&'static str),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+}
+
+fn cluster(certificate: &X509Certificate<'_>) -> Result<String, SubjectError> {
     text(certificate.subject().iter_organization().next(), "cluster")
 }
 
-fn text(attribute: Option<&AttributeTypeAndValue<'_>>, what: &str) -> Result<String, String> {
+fn text(
+    attribute: Option<&AttributeTypeAndValue<'_>>,
+    what: &'static str,
+) -> Result<String, SubjectError> {
     attribute
         .and_then(|attribute| attribute.as_str().ok())
         .map(str::to_owned)
-        .ok_or_else(|| format!("has no {what} in its subject"))
+        .ok_or(SubjectError::Missing(what))
 }
 
 /// Checks that a stored root certificate matches its key and cluster.
@@ -71,8 +83,7 @@ pub(super) fn check_node(
         let validity = certificate.validity();
         let from = system_time(validity.not_before.timestamp());
         let until = system_time(validity.not_after.timestamp());
-        let identity = NodeIdentity::from_certificate(certificate);
-        Ok((identity.map_err(|error| error.to_string())?, Validity { from, until }))
+        Ok((NodeIdentity::from_certificate(certificate)?, Validity { from, until }))
     })?;
     check_cluster(path, identity.cluster.clone(), cluster_id)?;
     Ok((identity, validity))
@@ -96,7 +107,7 @@ fn parse<T>(
     path: &Path,
     pem: &str,
     key: &KeyPair,
-    extract: impl FnOnce(&X509Certificate<'_>) -> Result<T, String>,
+    extract: impl FnOnce(&X509Certificate<'_>) -> Result<T, SubjectError>,
 ) -> Result<T, CaError> {
     let damaged = |what: String| CaError::Damaged { path: path.to_owned(), what };
     let (_, block) = parse_x509_pem(pem.as_bytes()).map_err(|error| damaged(error.to_string()))?;

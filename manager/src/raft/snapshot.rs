@@ -9,12 +9,21 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 use raft::eraftpb::{Message, Snapshot};
-use shoal_core::store::Store;
+use shoal_core::store::{ConvertError, Store};
 use shoal_files::atomic;
 use shoal_proto::v1::StoreSnapshot;
 
 use super::storage::Mark;
 use super::{DataKey, Members, RaftError};
+
+/// A snapshot body that cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DecodeError {
+    #[error(transparent)]
+    Protobuf(#[from] prost::DecodeError),
+    #[error(transparent)]
+    Object(#[from] ConvertError),
+}
 
 /// Encodes the store and the group membership for storage or transfer.
 pub(super) fn encode(store: &Store, members: &Members) -> Vec<u8> {
@@ -25,13 +34,13 @@ pub(super) fn encode(store: &Store, members: &Members) -> Vec<u8> {
 }
 
 /// Decodes the output of [`encode`].
-pub(super) fn decode(body: &[u8]) -> Result<(Store, Members), String> {
-    let mut snapshot = StoreSnapshot::decode(body).map_err(|error| error.to_string())?;
+pub(super) fn decode(body: &[u8]) -> Result<(Store, Members), DecodeError> {
+    let mut snapshot = StoreSnapshot::decode(body)?;
     let members = Members {
         voters: std::mem::take(&mut snapshot.voters).into_iter().collect(),
         learners: std::mem::take(&mut snapshot.learners).into_iter().collect(),
     };
-    let store = Store::restore(snapshot).map_err(|error| error.to_string())?;
+    let store = Store::restore(snapshot)?;
     Ok((store, members))
 }
 
@@ -93,7 +102,7 @@ impl SnapshotFiles {
         let all = all.map_err(|source| RaftError::Io { path: self.dir.clone(), source })?;
         for (mark, path) in all.into_iter().rev() {
             let Ok(body) = self.body(mark, &path) else { continue };
-            let (_, members) = decode(&body).map_err(corrupt)?;
+            let (_, members) = decode(&body).map_err(|error| corrupt(error.to_string()))?;
             if members.has(to) {
                 *snapshot = empty(mark, &members);
                 snapshot.data = body;
@@ -142,7 +151,7 @@ impl SnapshotFiles {
 
     fn read(&self, mark: Mark, path: &Path) -> Result<(Store, Members), RaftError> {
         let corrupt = |what: String| RaftError::Corrupt { path: path.to_owned(), what };
-        decode(&self.body(mark, path)?).map_err(corrupt)
+        decode(&self.body(mark, path)?).map_err(|error| corrupt(error.to_string()))
     }
 
     /// Reads a snapshot file, verifies its checksum and decrypts it.

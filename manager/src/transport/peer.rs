@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 
 use super::{PART, Sender, is_dismissal, lose};
 use crate::peers::Peers;
-use crate::raft::Outgoing;
+use crate::raft::{Outgoing, RaftError};
 
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_millis(500);
@@ -19,6 +19,17 @@ const LAST_RETRY: Duration = Duration::from_millis(500);
 const BACKLOG: usize = 8;
 /// Idle time after which the sender checks whether the peer is still a Raft member.
 const QUIET: Duration = Duration::from_secs(1);
+
+/// A failure to send a snapshot to a peer.
+#[derive(Debug, thiserror::Error)]
+enum SendSnapshotError {
+    #[error(transparent)]
+    Join(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Read(#[from] RaftError),
+    #[error("{}", .0.message())]
+    Rpc(#[from] Status),
+}
 
 /// The last logged connection problem, kept to avoid duplicate log lines.
 #[derive(Debug, PartialEq, Eq)]
@@ -178,23 +189,22 @@ async fn send_snapshot(peers: Peers, channel: Channel, snapshot: Outgoing) {
     let to = snapshot.to;
     let sent = carry_snapshot(channel, snapshot).await;
     if let Err(error) = &sent {
-        tracing::warn!(raft.peer = to, error, "cannot send snapshot");
+        tracing::warn!(raft.peer = to, error = error.to_string(), "cannot send snapshot");
     }
     if let Some(raft) = peers.raft() {
         raft.sent_snapshot(to, sent.is_ok());
     }
 }
 
-async fn carry_snapshot(channel: Channel, snapshot: Outgoing) -> Result<(), String> {
-    let read = tokio::task::spawn_blocking(|| snapshot.complete()).await;
-    let bytes = read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+async fn carry_snapshot(channel: Channel, snapshot: Outgoing) -> Result<(), SendSnapshotError> {
+    let bytes = tokio::task::spawn_blocking(|| snapshot.complete()).await??;
     let parts = async_stream::stream! {
         for part in pieces(&bytes) {
             yield part;
         }
     };
-    let sent = RaftClient::new(channel).step(parts).await;
-    sent.map(drop).map_err(|status| status.message().to_owned())
+    RaftClient::new(channel).step(parts).await?;
+    Ok(())
 }
 
 #[cfg(test)]

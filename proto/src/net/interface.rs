@@ -7,16 +7,33 @@ use crate::v1::InterfaceSpec;
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
 const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
 
+/// An invalid interface setting.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InterfaceError {
+    /// The driver option is unknown. Callers prefix the message with the option's name.
+    #[error("is unknown; valid options: {IFNAME}, {SYSCTLS}")]
+    UnknownOption,
+    /// The interface name is malformed or reserved.
+    #[error("invalid interface name {0:?}: expected up to 15 letters and digits")]
+    Name(String),
+    /// The entry does not assign a per-interface sysctl.
+    #[error("{0:?} is not of the form net.ipv4.conf.IFNAME.NAME=VALUE")]
+    Sysctl(String),
+    /// The link-local address is malformed.
+    #[error("{0:?} is not an address")]
+    LinkLocal(String),
+}
+
 /// Applies one endpoint driver option to `interface`.
 ///
 /// # Errors
 ///
 /// Returns an error if the option is unknown or its value is invalid.
-pub fn set(interface: &mut InterfaceSpec, option: &str, value: &str) -> Result<(), String> {
+pub fn set(interface: &mut InterfaceSpec, option: &str, value: &str) -> Result<(), InterfaceError> {
     match option {
         IFNAME => device_name(value).map(|name| interface.name = name),
         SYSCTLS => sysctls(value).map(|sysctls| interface.sysctls.extend(sysctls)),
-        _ => Err(format!("is unknown; valid options: {IFNAME}, {SYSCTLS}")),
+        _ => Err(InterfaceError::UnknownOption),
     }
 }
 
@@ -25,25 +42,23 @@ pub fn set(interface: &mut InterfaceSpec, option: &str, value: &str) -> Result<(
 /// # Errors
 ///
 /// Returns an error if the name is empty, too long, reserved or contains invalid characters.
-pub fn device_name(text: &str) -> Result<String, String> {
+pub fn device_name(text: &str) -> Result<String, InterfaceError> {
     let is_one = (1..=15).contains(&text.len())
         && !["lo", ".", ".."].contains(&text)
         && !text.contains(|c: char| c == '/' || c == ':' || c.is_whitespace());
     match is_one {
         true => Ok(text.to_owned()),
-        false => {
-            Err(format!("invalid interface name {text:?}: expected up to 15 letters and digits"))
-        }
+        false => Err(InterfaceError::Name(text.to_owned())),
     }
 }
 
 /// Parses a comma-separated list such as `net.ipv4.conf.IFNAME.log_martians=1,…`.
-fn sysctls(text: &str) -> Result<Vec<(String, String)>, String> {
+fn sysctls(text: &str) -> Result<Vec<(String, String)>, InterfaceError> {
     let one = |text: &str| match text.split_once('=') {
         Some((name, value)) if name.starts_with("net.") && name.contains(".IFNAME.") => {
             Ok((name.to_owned(), value.to_owned()))
         }
-        _ => Err(format!("{text:?} is not of the form net.ipv4.conf.IFNAME.NAME=VALUE")),
+        _ => Err(InterfaceError::Sysctl(text.to_owned())),
     };
     text.split(',').map(one).collect()
 }
@@ -53,12 +68,12 @@ fn sysctls(text: &str) -> Result<Vec<(String, String)>, String> {
 /// # Errors
 ///
 /// Returns an error if the name or a link-local address is invalid.
-pub fn check(interface: &InterfaceSpec) -> Result<(), String> {
+pub fn check(interface: &InterfaceSpec) -> Result<(), InterfaceError> {
     if !interface.name.is_empty() {
         device_name(&interface.name)?;
     }
     match interface.link_local.iter().find(|text| text.parse::<IpAddr>().is_err()) {
-        Some(text) => Err(format!("{text:?} is not an address")),
+        Some(text) => Err(InterfaceError::LinkLocal(text.clone())),
         None => Ok(()),
     }
 }

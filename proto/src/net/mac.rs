@@ -1,11 +1,18 @@
 //! Parsing and formatting of unicast MAC addresses.
 
+/// The input is not a unicast MAC address.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid MAC address {input:?}: expected a unicast address such as 02:42:0a:01:02:03")]
+pub struct MacError {
+    input: String,
+}
+
 /// Parses a MAC address such as `02:42:0a:01:02:03`. `-` is also accepted as the separator.
 ///
 /// # Errors
 ///
 /// Returns an error if the address is malformed, all zeros or multicast (IEEE 802, "I/G bit").
-pub fn parse(text: &str) -> Result<[u8; 6], String> {
+pub fn parse(text: &str) -> Result<[u8; 6], MacError> {
     let octet = |part: &str| match part.len() {
         1 | 2 => u8::from_str_radix(part, 16).ok(),
         _ => None,
@@ -13,9 +20,7 @@ pub fn parse(text: &str) -> Result<[u8; 6], String> {
     let octets: Option<Vec<u8>> = text.split([':', '-']).map(octet).collect();
     match octets.and_then(|octets| <[u8; 6]>::try_from(octets).ok()) {
         Some(octets) if octets[0] & 1 == 0 && octets != [0; 6] => Ok(octets),
-        _ => Err(format!(
-            "invalid MAC address {text:?}: expected a unicast address such as 02:42:0a:01:02:03"
-        )),
+        _ => Err(MacError { input: text.to_owned() }),
     }
 }
 

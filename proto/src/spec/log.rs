@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::ByteSize;
+use crate::units::bytesize::ByteSizeError;
 
 /// Names of the supported log drivers, as in Docker.
 pub const DRIVERS: [&str; 4] = ["json-file", "local", "journald", "none"];
@@ -11,23 +12,43 @@ pub const DRIVERS: [&str; 4] = ["json-file", "local", "journald", "none"];
 const SENDING: [&str; 8] =
     ["awslogs", "etwlogs", "fluentd", "gcplogs", "gelf", "logentries", "splunk", "syslog"];
 
+/// An invalid log driver or log option.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LogConfigError {
+    /// The driver is one of Docker's remote log drivers.
+    #[error(
+        "log driver {0} is not supported yet; use journald and forward the host's journal; valid \
+         values: {known}",
+        known = DRIVERS.join(", ")
+    )]
+    UnsupportedDriver(String),
+    /// No driver has this name.
+    #[error("log driver {0:?} is unknown; valid values: {known}", known = DRIVERS.join(", "))]
+    UnknownDriver(String),
+    /// `max-size` is not a size.
+    #[error(transparent)]
+    MaxSize(#[from] ByteSizeError),
+    /// `max-file` is malformed or out of range.
+    #[error("{0:?} must be between 1 and 100")]
+    MaxFile(String),
+    /// The driver has no such option. Callers prefix the message with the option's name.
+    #[error("is unknown; valid options: max-size, max-file, labels, env, and tag for journald")]
+    UnknownOption,
+}
+
 /// Validates a log driver name. An empty name selects the default driver.
 ///
 /// # Errors
 ///
 /// Returns an error listing the valid drivers if `name` is not supported.
-pub fn driver(name: &str) -> Result<(), String> {
+pub fn driver(name: &str) -> Result<(), LogConfigError> {
     if name.is_empty() || DRIVERS.contains(&name) {
         return Ok(());
     }
-    let known = DRIVERS.join(", ");
     if SENDING.contains(&name) {
-        let want = "use journald and forward the host's journal";
-        return Err(format!(
-            "log driver {name} is not supported yet; {want}; valid values: {known}"
-        ));
+        return Err(LogConfigError::UnsupportedDriver(name.to_owned()));
     }
-    Err(format!("log driver {name:?} is unknown; valid values: {known}"))
+    Err(LogConfigError::UnknownDriver(name.to_owned()))
 }
 
 /// Parses the `max-size` option: the maximum size of a log file in bytes.
@@ -35,8 +56,8 @@ pub fn driver(name: &str) -> Result<(), String> {
 /// # Errors
 ///
 /// Returns an error if `text` is not a valid size.
-pub fn max_size(text: &str) -> Result<u64, String> {
-    let size: ByteSize = text.parse().map_err(|error| format!("{error}"))?;
+pub fn max_size(text: &str) -> Result<u64, LogConfigError> {
+    let size: ByteSize = text.parse()?;
     Ok(size.0.max(1))
 }
 
@@ -45,9 +66,9 @@ pub fn max_size(text: &str) -> Result<u64, String> {
 /// # Errors
 ///
 /// Returns an error unless `text` is a number from 1 to 100.
-pub fn max_file(text: &str) -> Result<u32, String> {
+pub fn max_file(text: &str) -> Result<u32, LogConfigError> {
     let files = text.parse().ok().filter(|files| (1..=100).contains(files));
-    files.ok_or_else(|| format!("{text:?} must be between 1 and 100"))
+    files.ok_or_else(|| LogConfigError::MaxFile(text.to_owned()))
 }
 
 /// Validates a log driver option.
@@ -55,7 +76,7 @@ pub fn max_file(text: &str) -> Result<u32, String> {
 /// # Errors
 ///
 /// Returns an error if the driver does not support the option or the value is invalid.
-pub fn option(driver: &str, name: &str, value: &str) -> Result<(), String> {
+pub fn option(driver: &str, name: &str, value: &str) -> Result<(), LogConfigError> {
     match name {
         "max-size" => max_size(value).map(drop),
         "max-file" => max_file(value).map(drop),
@@ -63,10 +84,7 @@ pub fn option(driver: &str, name: &str, value: &str) -> Result<(), String> {
         "labels" | "env" => Ok(()),
         // Accepted for compatibility; the node decides on compression.
         "compress" if matches!(value, "true" | "false") => Ok(()),
-        _ => {
-            Err("is unknown; valid options: max-size, max-file, labels, env, and tag for journald"
-                .to_owned())
-        }
+        _ => Err(LogConfigError::UnknownOption),
     }
 }
 
@@ -98,8 +116,8 @@ mod tests {
     #[test]
     fn validates_drivers_and_options() {
         assert!(driver("").is_ok() && driver("local").is_ok());
-        assert!(driver("pigeon").unwrap_err().contains("json-file"));
-        assert!(driver("syslog").unwrap_err().contains("use journald"));
+        assert!(driver("pigeon").unwrap_err().to_string().contains("json-file"));
+        assert!(driver("syslog").unwrap_err().to_string().contains("use journald"));
         for (driver, name, value, is_known) in [
             ("", "max-size", "10m", true),
             ("", "max-size", "much", false),

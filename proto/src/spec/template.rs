@@ -1,8 +1,41 @@
 //! Per-task template expansion in Docker's syntax (docker service create, "Create services using
 //! templates"; docker config create, "--template-driver").
 
+use std::convert::Infallible;
+use std::fmt::Display;
+
+/// A template that cannot be expanded. `E` is the error of [`Facts::call`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TemplateError<E = Infallible> {
+    /// A placeholder is not closed.
+    #[error("template: the {{{{ in line {line} has no closing }}}}")]
+    Unterminated {
+        /// The line on which the placeholder opens, starting at 1.
+        line: usize,
+    },
+    /// The field does not exist. Its name is truncated.
+    #[error(
+        "template: {{{{{0}}}}} is unknown; valid placeholders: {fields}",
+        fields = FIELDS.join(", ")
+    )]
+    UnknownField(String),
+    /// The placeholder is neither a field nor a supported call. Its text is truncated.
+    #[error(
+        "template: {{{{{0}}}}} is unknown; valid placeholders: {fields}, env \"NAME\", secret \
+         \"NAME\" and config \"NAME\"",
+        fields = FIELDS.join(", ")
+    )]
+    UnknownPlaceholder(String),
+    /// A function call failed.
+    #[error("template: {0}")]
+    Call(E),
+}
+
 /// Provides the values for template placeholders.
 pub trait Facts {
+    /// The error returned by [`Facts::call`].
+    type Error: Display;
+
     /// Returns the value of a field such as `.Task.Slot`, or `None` if the field is unknown.
     fn field(&self, name: &str) -> Option<String>;
     /// Evaluates a function call such as `env "NAME"`.
@@ -10,7 +43,7 @@ pub trait Facts {
     /// # Errors
     ///
     /// Returns an error if the value is unavailable.
-    fn call(&self, function: &str, argument: &str) -> Result<String, String>;
+    fn call(&self, function: &str, argument: &str) -> Result<String, Self::Error>;
 }
 
 const FIELDS: [&str; 9] = [
@@ -36,7 +69,7 @@ const SHOWN: usize = 40;
 /// # Errors
 ///
 /// Returns an error if a placeholder is unknown, unterminated or cannot be evaluated.
-pub fn expand(text: &str, facts: &impl Facts) -> Result<String, String> {
+pub fn expand<F: Facts>(text: &str, facts: &F) -> Result<String, TemplateError<F::Error>> {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(begin) = rest.find("{{") {
@@ -44,7 +77,7 @@ pub fn expand(text: &str, facts: &impl Facts) -> Result<String, String> {
         let Some(end) = inner.find("}}") else {
             let before = &text[..text.len() - inner.len()];
             let line = before.matches('\n').count() + 1;
-            return Err(format!("template: the {{{{ in line {line} has no closing }}}}"));
+            return Err(TemplateError::Unterminated { line });
         };
         let (mut before, mut inside) = (&rest[..begin], &inner[..end]);
         rest = &inner[end + 2..];
@@ -76,15 +109,17 @@ pub fn is_meant(text: &str) -> bool {
 /// # Errors
 ///
 /// Returns an error for the first unknown or unterminated placeholder.
-pub fn check(text: &str) -> Result<(), String> {
+pub fn check(text: &str) -> Result<(), TemplateError> {
     struct Any;
 
     impl Facts for Any {
+        type Error = Infallible;
+
         fn field(&self, name: &str) -> Option<String> {
             FIELDS.contains(&name).then(String::new)
         }
 
-        fn call(&self, _: &str, _: &str) -> Result<String, String> {
+        fn call(&self, _: &str, _: &str) -> Result<String, Infallible> {
             Ok(String::new())
         }
     }
@@ -92,15 +127,10 @@ pub fn check(text: &str) -> Result<(), String> {
     expand(text, &Any).map(drop)
 }
 
-fn value(placeholder: &str, facts: &impl Facts) -> Result<String, String> {
+fn value<F: Facts>(placeholder: &str, facts: &F) -> Result<String, TemplateError<F::Error>> {
     let shown: String = placeholder.chars().take(SHOWN).collect();
     if placeholder.starts_with('.') {
-        return facts.field(placeholder).ok_or_else(|| {
-            format!(
-                "template: {{{{{shown}}}}} is unknown; valid placeholders: {}",
-                FIELDS.join(", ")
-            )
-        });
+        return facts.field(placeholder).ok_or(TemplateError::UnknownField(shown));
     }
     let call = placeholder.split_once(SPACE).and_then(|(function, argument)| {
         let argument = argument.trim_start_matches(SPACE);
@@ -113,13 +143,9 @@ fn value(placeholder: &str, facts: &impl Facts) -> Result<String, String> {
     });
     match call {
         Some((function @ ("env" | "secret" | "config"), argument)) => {
-            facts.call(function, argument).map_err(|error| format!("template: {error}"))
+            facts.call(function, argument).map_err(TemplateError::Call)
         }
-        _ => Err(format!(
-            "template: {{{{{shown}}}}} is unknown; valid placeholders: {}, env \"NAME\", secret \
-             \"NAME\" and config \"NAME\"",
-            FIELDS.join(", ")
-        )),
+        _ => Err(TemplateError::UnknownPlaceholder(shown)),
     }
 }
 
@@ -130,6 +156,8 @@ mod tests {
     struct Example;
 
     impl Facts for Example {
+        type Error = String;
+
         fn field(&self, name: &str) -> Option<String> {
             (name == ".Task.Slot").then(|| "3".to_owned())
         }
@@ -176,7 +204,7 @@ mod tests {
             ("{{.Task.Slot -}}\n\n{{open", "the {{ in line 3 has no closing }}"),
             ("{{secret \"none\"}}", "no secret none"),
         ] {
-            let error = expand(text, &Example).unwrap_err();
+            let error = expand(text, &Example).unwrap_err().to_string();
             assert!(error.contains(words), "{text}: {error}");
         }
     }
@@ -193,7 +221,7 @@ mod tests {
     fn errors_truncate_possible_secrets() {
         let key = "k".repeat(200);
         for text in [format!("{{{{{key}}}}}"), format!("{{{{ {key}")] {
-            let error = expand(&text, &Example).unwrap_err();
+            let error = expand(&text, &Example).unwrap_err().to_string();
             assert!(!error.contains(&key[..=SHOWN]), "{error}");
         }
     }

@@ -1,6 +1,7 @@
 //! Parses tmpfs options from `--tmpfs TARGET:OPTIONS` and compose files.
 
 use crate::ByteSize;
+use crate::units::bytesize::ByteSizeError;
 use crate::v1::Mount;
 
 /// List of valid options for error messages.
@@ -10,12 +11,34 @@ const KNOWN: &str = "size=, mode=, uid=, gid=, nr_inodes=, nr_blocks=, ro, rw, [
 /// default.
 const FLAGS: [&str; 7] = ["exec", "suid", "dev", "atime", "diratime", "relatime", "strictatime"];
 
+/// An invalid tmpfs option.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TmpfsError {
+    /// `size` is neither a size nor a percentage.
+    #[error(transparent)]
+    Size(#[from] ByteSizeError),
+    /// `mode` is not an octal file mode.
+    #[error("invalid file mode {0:?}: expected octal digits such as 1777")]
+    Mode(String),
+    /// A numeric option is malformed.
+    #[error("{name}: {value:?} is not a number")]
+    Number {
+        /// The option name.
+        name: String,
+        /// The rejected value.
+        value: String,
+    },
+    /// The option is not supported.
+    #[error("unknown option {0:?}; valid options: {KNOWN}")]
+    UnknownOption(String),
+}
+
 /// Applies one option to a tmpfs mount. If options conflict, the last wins.
 ///
 /// # Errors
 ///
 /// Returns an error if the option is unknown or its value is invalid.
-pub fn set(mount: &mut Mount, option: &str) -> Result<(), String> {
+pub fn set(mount: &mut Mount, option: &str) -> Result<(), TmpfsError> {
     let (name, value) = match option.split_once('=') {
         Some((name, value)) => (name, Some(value)),
         None => (option, None),
@@ -29,24 +52,24 @@ pub fn set(mount: &mut Mount, option: &str) -> Result<(), String> {
         }
         ("size", Some(size)) => {
             mount.tmpfs_options.retain(|own| !own.starts_with("size="));
-            let size: ByteSize = size.parse().map_err(|error| format!("{error}"))?;
+            let size: ByteSize = size.parse()?;
             mount.tmpfs_size_bytes = i64::try_from(size.0).unwrap_or(i64::MAX);
         }
         ("mode", Some(mode)) => {
             let parsed = u32::from_str_radix(mode, 8).ok().filter(|mode| *mode <= 0o7777);
-            mount.tmpfs_mode = parsed.ok_or_else(|| {
-                format!("invalid file mode {mode:?}: expected octal digits such as 1777")
-            })?;
+            mount.tmpfs_mode = parsed.ok_or_else(|| TmpfsError::Mode(mode.to_owned()))?;
         }
         ("uid" | "gid" | "nr_inodes" | "nr_blocks", Some(number)) => {
-            let number: u32 =
-                number.parse().map_err(|_| format!("{name}: {number:?} is not a number"))?;
+            let number: u32 = number.parse().map_err(|_| TmpfsError::Number {
+                name: name.to_owned(),
+                value: number.to_owned(),
+            })?;
             put(mount, name, format!("{name}={number}"));
         }
         (flag, None) if FLAGS.contains(&flag.strip_prefix("no").unwrap_or(flag)) => {
             put(mount, flag.strip_prefix("no").unwrap_or(flag), flag.to_owned());
         }
-        _ => return Err(format!("unknown option {option:?}; valid options: {KNOWN}")),
+        _ => return Err(TmpfsError::UnknownOption(option.to_owned())),
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ fn expand(text: &str, environment: &[(&str, &str)]) -> Result<String, String> {
     word(text, Style::new('\\'), &Effort::default(), &mut |name| {
         find(name).map(|(_, value)| (*value).to_owned())
     })
+    .map_err(|error| error.to_string())
 }
 
 fn assert_expands(environment: &[(&str, &str)], cases: &[(&str, &str)]) {
@@ -165,5 +166,5 @@ fn words_that_keep_nothing_have_a_bound_on_their_work_together() {
     let mut expand = |_| word("${N:+$A}", Style::new('\\'), &effort, &mut lookup);
     assert_eq!(expand(0).unwrap(), "");
     let refused = (0..1000).map(expand).find_map(Result::err).unwrap();
-    assert!(refused.contains("too much work"), "{refused}");
+    assert!(refused.to_string().contains("too much work"), "{refused}");
 }

@@ -27,7 +27,7 @@ pub(super) fn config(
         max_files: MAX_FILES,
         ..LogConfig::default()
     };
-    log::driver(&driver.name)?;
+    log::driver(&driver.name).map_err(|error| error.to_string())?;
     match driver.name.as_str() {
         "none" => config.path = PathBuf::new(),
         "journald" => {
@@ -39,7 +39,7 @@ pub(super) fn config(
         _ => {}
     }
     for (name, value) in &driver.options {
-        let wrong = |error: String| format!("log option {name}: {error}");
+        let wrong = |error: log::LogConfigError| format!("log option {name}: {error}");
         log::option(&driver.name, name, value).map_err(wrong)?;
         match name.as_str() {
             "max-size" => config.max_size = log::max_size(value).map_err(wrong)?,

@@ -336,7 +336,7 @@ fn build_one(
         }
         MountType::Tmpfs => {
             for option in &mount.tmpfs_options {
-                tmpfs::set(&mut Mount::default(), option)?;
+                tmpfs::set(&mut Mount::default(), option).map_err(|error| error.to_string())?;
             }
             // As in Docker, unless the opposite is asked for.
             let usual = ["nosuid", "nodev", "noexec"].into_iter();

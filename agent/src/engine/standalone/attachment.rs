@@ -60,7 +60,9 @@ pub(super) fn of_cluster(config: &ContainerConfig) -> Vec<ContainerNetwork> {
 fn mac(text: &str) -> Result<Option<[u8; 6]>, SingleError> {
     match text {
         "" => Ok(None),
-        text => shoal_proto::net::mac::parse(text).map(Some).map_err(SingleError::Invalid),
+        text => shoal_proto::net::mac::parse(text)
+            .map(Some)
+            .map_err(|error| SingleError::Invalid(error.to_string())),
     }
 }
 

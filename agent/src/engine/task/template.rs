@@ -60,6 +60,8 @@ pub(super) struct TaskFacts<'a> {
 }
 
 impl Facts for TaskFacts<'_> {
+    type Error = String;
+
     fn field(&self, name: &str) -> Option<String> {
         let Task { id, service_id, service_name, slot, .. } = self.task;
         let platform = || crate::host::platform();
@@ -108,6 +110,8 @@ mod tests {
     struct Example;
 
     impl Facts for Example {
+        type Error = String;
+
         fn field(&self, name: &str) -> Option<String> {
             (name == ".Task.Slot").then(|| "3".to_owned())
         }

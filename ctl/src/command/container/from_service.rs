@@ -99,11 +99,12 @@ impl Like {
             if let Some((name, value)) =
                 variable.split_once('=').filter(|(_, value)| is_meant(value))
             {
-                *variable = format!("{name}={}", expand(value, &facts)?);
+                let value = expand(value, &facts).map_err(|error| error.to_string())?;
+                *variable = format!("{name}={value}");
             }
         }
         for mount in &mut spec.mounts {
-            mount.source = expand(&mount.source, &facts)?;
+            mount.source = expand(&mount.source, &facts).map_err(|error| error.to_string())?;
         }
         Ok(Self { spec, networks, service: (service.id.clone(), of_service.name) })
     }
@@ -177,6 +178,8 @@ struct FirstTask<'a> {
 }
 
 impl Facts for FirstTask<'_> {
+    type Error = String;
+
     fn field(&self, name: &str) -> Option<String> {
         let service = self.service.spec.clone().unwrap_or_default().name;
         let node = &self.home.node;

@@ -225,7 +225,7 @@ pub(super) fn tmpfs(text: &str) -> Result<Mount, String> {
     mount.set_type(MountType::Tmpfs);
     check_kinds(options)?;
     for option in options.split(',').filter(|option| !option.is_empty()) {
-        tmpfs::set(&mut mount, option)?;
+        tmpfs::set(&mut mount, option).map_err(|error| error.to_string())?;
     }
     Ok(mount)
 }

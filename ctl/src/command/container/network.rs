@@ -63,7 +63,10 @@ pub(in crate::command) fn parse(text: &str) -> Result<Chosen, String> {
         return Err("the network has no name".to_owned());
     }
     let interface = network.interface.as_ref();
-    interface.map_or(Ok(()), interface::check).map(|()| Chosen::On(Box::new(network)))
+    interface
+        .map_or(Ok(()), interface::check)
+        .map_err(|error| error.to_string())
+        .map(|()| Chosen::On(Box::new(network)))
 }
 
 /// `NAME=VALUE`, an option of one place on a network.

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use shoal_proto::NetworkId;
 use shoal_proto::v1::NetworkAttachmentSpec;
 
+use super::error::{AddressConflict, AllocationError};
 use super::pool::{self, Pool};
 use crate::network;
 use crate::store::{Key, Network, Store};
@@ -31,41 +32,58 @@ pub(super) fn next_free(
 
 /// Returns the requested static IPv4 address, deriving it from the IPv6 address if necessary.
 /// Returns an empty string if none was requested.
-pub(crate) fn wanted(network: &Network, wanted: &NetworkAttachmentSpec) -> Result<String, String> {
+pub(crate) fn wanted(
+    network: &Network,
+    wanted: &NetworkAttachmentSpec,
+) -> Result<String, AllocationError> {
     let (address, text) = (&wanted.address, &wanted.address6);
     if text.is_empty() {
         return Ok(address.clone());
     }
     let name = &network.spec.name;
-    let second: Ipv6Addr =
-        text.parse().map_err(|_| format!("{text:?} is not an IPv6 address (network {name})"))?;
+    let second: Ipv6Addr = text.parse().map_err(|_| AllocationError::MalformedIpv6 {
+        network: name.clone(),
+        text: text.clone(),
+    })?;
+    let unavailable = |source| AllocationError::Unavailable {
+        network: name.clone(),
+        address: second.into(),
+        source,
+    };
     let (Some(subnet), Some(subnet6)) = (network.subnet, network.subnet6) else {
-        return Err(format!("address {second}: network {name} has no IPv6"));
+        return Err(AllocationError::NoIpv6 { network: name.clone(), address: second });
     };
     if !subnet6.contains(&second) {
-        return Err(format!("address {second} is not in network {name} ({subnet6})"));
+        return Err(AllocationError::OutsideSubnet {
+            network: name.clone(),
+            address: second.to_string(),
+            subnet: subnet6.into(),
+        });
     }
     if network.gateway.and_then(|gateway| network.second(gateway)) == Some(second) {
-        return Err(format!("address {second} of network {name} is the gateway address"));
+        return Err(unavailable(AddressConflict::Gateway));
     }
     if second == subnet6.network() {
-        return Err(format!("address {second} of network {name} is not a host address"));
+        return Err(unavailable(AddressConflict::NotHost));
     }
     let Some(first) = network.first(second) else {
-        return Err(format!(
-            "address {second} of network {name} has no corresponding address in {subnet}"
-        ));
+        return Err(unavailable(AddressConflict::Unpaired { subnet }));
     };
     if address.is_empty() || address.parse() == Ok(first) {
         return Ok(first.to_string());
     }
     let follows = address.parse().ok().and_then(|address| network.second(address));
     Err(match follows {
-        Some(follows) => format!(
-            "address {second} of network {name} is paired with {first}; the IPv6 address for \
-             {address} is {follows}"
-        ),
-        None => format!("address {address} is not in network {name} ({subnet})"),
+        Some(follows) => unavailable(AddressConflict::PairMismatch {
+            paired: first,
+            requested: address.clone(),
+            expected: follows,
+        }),
+        None => AllocationError::OutsideSubnet {
+            network: name.clone(),
+            address: address.clone(),
+            subnet,
+        },
     })
 }
 
@@ -75,31 +93,38 @@ pub(super) fn fixed(
     network: &Network,
     text: &str,
     given: &BTreeSet<(NetworkId, IpAddr)>,
-) -> Result<IpAddr, String> {
+) -> Result<IpAddr, AllocationError> {
     let name = &network.spec.name;
-    let address: IpAddr =
-        text.parse().map_err(|_| format!("{text:?} is not an address (network {name})"))?;
-    if !network.subnet.is_some_and(|subnet| subnet.contains(&address)) {
-        let subnet = network.subnet.map(|subnet| subnet.to_string()).unwrap_or_default();
-        return Err(format!("address {address} is not in network {name} ({subnet})"));
+    let address: IpAddr = text
+        .parse()
+        .map_err(|_| AllocationError::Malformed { network: name.clone(), text: text.to_owned() })?;
+    let unavailable =
+        |source| AllocationError::Unavailable { network: name.clone(), address, source };
+    let subnet = network.subnet.ok_or_else(|| AllocationError::NoSubnet(name.clone()))?;
+    if !subnet.contains(&address) {
+        return Err(AllocationError::OutsideSubnet {
+            network: name.clone(),
+            address: address.to_string(),
+            subnet,
+        });
     }
-    if let Some(IpNet::V4(subnet)) = network.subnet
+    if let IpNet::V4(subnet) = subnet
         && [subnet.network(), subnet.broadcast()].map(IpAddr::V4).contains(&address)
     {
-        return Err(format!("address {address} of network {name} is not a host address"));
+        return Err(unavailable(AddressConflict::NotHost));
     }
     if network.gateway == Some(address) {
-        return Err(format!("address {address} of network {name} is the gateway address"));
+        return Err(unavailable(AddressConflict::Gateway));
     }
     if let Some(purpose) = pool::reserved_for(network, address) {
-        return Err(format!("address {address} of network {name} is reserved for {purpose}"));
+        return Err(unavailable(AddressConflict::Reserved { purpose: purpose.to_owned() }));
     }
     if let Some(holder) = view.address_holder(network.id, address) {
         let holder = holder_of(view, holder);
-        return Err(format!("address {address} of network {name} is held by {holder}"));
+        return Err(unavailable(AddressConflict::Held { holder }));
     }
     if given.contains(&(network.id, address)) {
-        return Err(format!("address {address} of network {name} is allocated to another task"));
+        return Err(unavailable(AddressConflict::Allocated));
     }
     Ok(address)
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_proto::v1::{NetworkSpec, NodeState};
 
+use super::error::SubnetError;
 use super::host_routes::{self, Routed};
 use super::{SHARED, subnet6};
 use crate::store::{Network, Node, Store};
@@ -41,29 +42,21 @@ impl Given {
 }
 
 /// Chooses and validates the subnets and gateway for a network.
-pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, String> {
-    let name = &spec.name;
+pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, SubnetError> {
     let subnet = if spec.subnet.is_empty() {
         let ranges = Ranges::of(store, spec);
         let shared = (spec.name == SHARED).then(|| ranges.free(SHARED_PREFIX_LENGTH)).flatten();
         let found = shared.or_else(|| ranges.free(PREFIX_LENGTH));
-        found.or_else(|| ranges.least_routed()).ok_or_else(|| {
-            let pools = POOLS.map(|pool| pool.to_string()).join(", ");
-            format!("network {name}: no free subnet in {pools}; specify a subnet")
-        })?
+        found.or_else(|| ranges.least_routed()).ok_or(SubnetError::Exhausted { pools: POOLS })?
     } else {
         let Ok(subnet) = spec.subnet.parse::<Ipv4Net>() else {
-            let text = &spec.subnet;
-            return Err(format!("network {name}: {text:?} is not a subnet such as 10.1.0.0/24"));
+            return Err(SubnetError::Malformed(spec.subnet.clone()));
         };
         if subnet.prefix_len() > 30 || !is_usable(subnet) {
-            return Err(format!(
-                "network {name}: invalid subnet {subnet}: expected a /30 or larger range of \
-                 usable unicast addresses"
-            ));
+            return Err(SubnetError::Unusable(subnet));
         }
         if let Some(other) = overlap(store, spec, subnet.into()) {
-            return Err(format!("network {name}: {subnet} overlaps {other}"));
+            return Err(SubnetError::Overlap { subnet, other });
         }
         subnet.trunc()
     };
@@ -76,12 +69,9 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, String>
         spec.gateway.parse::<Ipv4Addr>().ok().filter(is_host)
     };
     let Some(gateway) = gateway else {
-        let gateway = &spec.gateway;
-        return Err(format!(
-            "network {name}: gateway {gateway:?} is not a host address in {subnet}"
-        ));
+        return Err(SubnetError::Gateway { gateway: spec.gateway.clone(), subnet });
     };
-    let subnet6 = subnet6::choose(store, spec).map_err(|why| format!("network {name}: {why}"))?;
+    let subnet6 = subnet6::choose(store, spec)?;
     Ok(Given { subnet, gateway: gateway.into(), subnet6 })
 }
 

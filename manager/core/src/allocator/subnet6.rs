@@ -7,6 +7,7 @@ use ipnet::Ipv6Net;
 use shoal_proto::net::dual_stack;
 use shoal_proto::v1::NetworkSpec;
 
+use super::error::SubnetError;
 use super::host_routes::Routed;
 use super::subnet::{in_turn, network_at, overlap};
 use crate::store::Store;
@@ -15,11 +16,10 @@ use crate::store::Store;
 const PREFIX_LENGTH: u8 = 64;
 
 /// Chooses the network's IPv6 subnet. Returns `None` if IPv6 is disabled.
-pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net>, String> {
-    let asked = dual_stack::asked(spec).map_err(|error| format!("subnet6: {error}"))?;
-    if let Some(subnet) = asked {
+pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net>, SubnetError> {
+    if let Some(subnet) = dual_stack::asked(spec)? {
         return match overlap(store, spec, subnet.into()) {
-            Some(other) => Err(format!("subnet6: {subnet} overlaps {other}")),
+            Some(other) => Err(SubnetError::OverlapIpv6 { subnet, other }),
             None => Ok(Some(subnet)),
         };
     }
@@ -35,7 +35,7 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
     // A worker whose routes cover the whole pool must not block allocation.
     match free(Routed::by(store.nodes())).or_else(|| free(Routed::by_managers(store))) {
         Some(free) => Ok(Some(free)),
-        None => Err(format!("subnet6: no free subnet in the cluster's pool {pool}")),
+        None => Err(SubnetError::ExhaustedIpv6 { pool }),
     }
 }
 

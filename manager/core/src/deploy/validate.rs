@@ -57,7 +57,7 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
         if !is_name(&spec.name) {
             return Err(broken(&object, NAME_RULE));
         }
-        network::check_fields(&spec).map_err(|rule| broken(&object, rule))?;
+        network::check_fields(&spec).map_err(|rule| broken(&object, rule.to_string()))?;
         let subnet = spec.subnet.parse::<IpNet>();
         if !spec.subnet.is_empty()
             && !matches!(subnet, Ok(IpNet::V4(subnet)) if subnet.prefix_len() <= 30)

@@ -29,6 +29,17 @@ use crate::store::{Changes, Revision, Service, Slot, Store, Task, container_name
 const MONITOR: Duration = Duration::from_secs(5);
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 
+/// The reason why a failed update cannot be rolled back automatically.
+#[derive(Debug, thiserror::Error)]
+enum RollbackBlocked {
+    #[error("there is no earlier revision")]
+    NoEarlierRevision,
+    #[error("port {port} is now used by service {owner}")]
+    PortInUse { port: u32, owner: String },
+    #[error("container name {name} is now used by service {owner}")]
+    NameInUse { name: String, owner: String },
+}
+
 /// The update actions allowed for a service in this pass.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
@@ -438,21 +449,21 @@ impl Updater<'_> {
     }
 
     /// Returns the revision to roll back to, or the reason why a rollback is impossible.
-    fn way_back(&self) -> Result<&Revision, String> {
+    fn way_back(&self) -> Result<&Revision, RollbackBlocked> {
         let (store, service) = (self.store, self.service);
         let earlier = revision::before_update(store, service);
-        let earlier = earlier.ok_or("there is no earlier revision")?;
+        let earlier = earlier.ok_or(RollbackBlocked::NoEarlierRevision)?;
         if let Some(clash) = allocator::clash(store, &service.spec.name, &earlier.spec.ports) {
-            return Err(format!("port {} is now used by service {}", clash.port, clash.owner));
+            return Err(RollbackBlocked::PortInUse { port: clash.port, owner: clash.owner });
         }
         if let Some(name) = container_name(&earlier.spec)
             && let Some(owner) = store.service_by_container(name)
             && owner.id != service.id
         {
-            return Err(format!(
-                "container name {name} is now used by service {}",
-                owner.spec.name
-            ));
+            return Err(RollbackBlocked::NameInUse {
+                name: name.to_owned(),
+                owner: owner.spec.name.clone(),
+            });
         }
         Ok(earlier)
     }

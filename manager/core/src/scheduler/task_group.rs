@@ -24,6 +24,19 @@ use crate::store::{Node, Slot, Store, Task};
 /// service, then fewer tasks overall, excluding those being replaced. Packing prefers fuller nodes.
 pub(super) type Rank = (bool, bool, usize, u64, u64, NodeId);
 
+/// The reason why no node can run a task.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum Unschedulable {
+    #[error("no suitable node (its node was removed)")]
+    NodeRemoved,
+    /// The filters rejected every node. Holds the number of nodes for each reason.
+    #[error("{}", explain(.0))]
+    Filtered(BTreeMap<Refusal, usize>),
+    /// The filters rejected every node, some because they lack a volume that `nodes` have.
+    #[error("{}; volume {volume} is on {}", explain(.refusals), .nodes.join(", "))]
+    VolumeElsewhere { refusals: BTreeMap<Refusal, usize>, volume: String, nodes: Vec<String> },
+}
+
 /// A task group and its cached state for one scheduler run.
 pub(super) struct Kind {
     pub(super) service: ServiceId,
@@ -51,7 +64,7 @@ pub(super) struct Kind {
     /// The service's live tasks by slot.
     by_slot: Option<BTreeMap<Slot, Vec<Arc<Task>>>>,
     /// Cached error once no suitable node is left.
-    refusal: Option<String>,
+    refusal: Option<Unschedulable>,
 }
 
 /// An affinity or anti-affinity rule with its current task counts.
@@ -142,7 +155,7 @@ impl Kind {
         task: &Task,
         loads: &Loads,
         now: SystemTime,
-    ) -> Result<usize, String> {
+    ) -> Result<usize, Unschedulable> {
         if self.has_own_volumes {
             self.volumes = placed_volumes(store, task, loads);
         }
@@ -162,8 +175,8 @@ impl Kind {
         if task.desired < TaskState::Running || !is_like_others {
             return self.scan(store, task, loads, now);
         }
-        if let Some(words) = &self.refusal {
-            return Err(words.clone());
+        if let Some(error) = &self.refusal {
+            return Err(error.clone());
         }
         let mut tree = match self.tree.take() {
             Some(tree) => tree,
@@ -181,7 +194,7 @@ impl Kind {
             Some(index) => Ok(index),
             None => {
                 let scanned = self.scan(store, task, loads, now);
-                scanned.inspect_err(|words| self.refusal = Some(words.clone()))
+                scanned.inspect_err(|error| self.refusal = Some(error.clone()))
             }
         }
     }
@@ -238,15 +251,15 @@ impl Kind {
         task: &Task,
         index: Option<usize>,
         loads: &Loads,
-    ) -> Result<usize, String> {
+    ) -> Result<usize, Unschedulable> {
         let Some(index) = index else {
-            return Err("no suitable node (its node was removed)".to_owned());
+            return Err(Unschedulable::NodeRemoved);
         };
         let load = loads.at(index);
         let handed_over = self.handed_over(store, task, load.node.id);
         match filter::refusal(self, task, load, handed_over.as_ref()) {
             None => Ok(index),
-            Some(refusal) => Err(explain(&BTreeMap::from([(refusal, 1)]))),
+            Some(refusal) => Err(Unschedulable::Filtered(BTreeMap::from([(refusal, 1)]))),
         }
     }
 
@@ -257,7 +270,7 @@ impl Kind {
         task: &Task,
         loads: &Loads,
         now: SystemTime,
-    ) -> Result<usize, String> {
+    ) -> Result<usize, Unschedulable> {
         let mut refusals: BTreeMap<Refusal, usize> = BTreeMap::new();
         let mut best: Option<((Vec<usize>, Rank), usize)> = None;
         for (index, load) in loads.iter().enumerate() {
@@ -273,7 +286,7 @@ impl Kind {
         }
         match best {
             Some((_, index)) => Ok(index),
-            None => Err(self.explain(&refusals, loads)),
+            None => Err(self.explain(refusals, loads)),
         }
     }
 
@@ -362,21 +375,17 @@ impl Kind {
         }
     }
 
-    fn explain(&self, refusals: &BTreeMap<Refusal, usize>, loads: &Loads) -> String {
-        let mut words = explain(refusals);
+    fn explain(&self, refusals: BTreeMap<Refusal, usize>, loads: &Loads) -> Unschedulable {
         let lacking = refusals.keys().find_map(|refusal| match refusal {
-            Refusal::Volume(name) => Some(name),
+            Refusal::Volume(name) => Some(name.clone()),
             _ => None,
         });
-        if let Some(name) = lacking {
-            let volume = self.volumes.iter().find(|volume| volume.name == *name);
-            let is_there = |load: &&NodeLoad| volume.is_some_and(|one| one.is_on(load.node.id));
-            let places = loads.iter().filter(is_there);
-            let places: Vec<&str> =
-                places.take(3).map(|load| load.node.spec.name.as_str()).collect();
-            words += &format!("; volume {name} is on {}", places.join(", "));
-        }
-        words
+        let Some(name) = lacking else { return Unschedulable::Filtered(refusals) };
+        let volume = self.volumes.iter().find(|volume| volume.name == name);
+        let is_there = |load: &&NodeLoad| volume.is_some_and(|one| one.is_on(load.node.id));
+        let places = loads.iter().filter(is_there);
+        let nodes = places.take(3).map(|load| load.node.spec.name.clone()).collect();
+        Unschedulable::VolumeElsewhere { refusals, volume: name, nodes }
     }
 }
 
